@@ -1,10 +1,11 @@
-"""Nodes that run etcd, driven and examined from outside. Each platform is one file, which has its name.
+"""Adapters that inspect and control the nodes that run etcd, with one module per platform.
 
-- Nothing is installed on a node: a POSIX shell, coreutils and tar are enough.
-- No text from outside is ever part of a script: it is an argument.
-- A platform says how etcd is found, stopped, started and started differently (node.py, EtcdService), and how its nodes
-  are opened. Everything that can lose data is shared (data_directory.py). The contract of all is
-  tests/contract/test_control_plane.py.
+Nodes need only a POSIX shell, coreutils and tar. External input is always passed to scripts as arguments and is never
+interpolated into them.
+
+Each platform provides an `open_nodes` function and an `EtcdService` that finds, stops, starts and reconfigures etcd.
+All platforms share the operations that could lose data (see `data_directory`), and all must pass
+tests/contract/test_control_plane.py.
 """
 
 from __future__ import annotations
@@ -15,16 +16,17 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.ports.context import Cancellation
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # these modules load the yaml and kubernetes libraries
     from etcd_dr.adapters.platforms.node import NodeGroup
     from etcd_dr.adapters.platforms.pods import Pods
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup | Pods:
-    """Return the nodes that a configuration describes; nothing is connected yet. The caller closes them.
+    """Return the configured nodes without connecting to them. The caller must close the result.
 
-    The platform's module is imported now: nodes behind ssh do not wait for Kubernetes' client, which takes a second.
+    The platform module is imported on demand, because the kubernetes library takes about a second to load and ssh nodes
+    do not need it.
     """
     module = import_module(f"{__name__}.{section.platform.replace('-', '_')}")
-    opened: NodeGroup | Pods = module.open_nodes(section, cancellation)
-    return opened
+    control_plane: NodeGroup | Pods = module.open_nodes(section, cancellation)
+    return control_plane

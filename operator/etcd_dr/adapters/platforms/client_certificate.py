@@ -1,4 +1,4 @@
-"""Selects an etcd client certificate among the files of a node. Files from another machine stay in memory."""
+"""Selects an etcd client certificate from a node's files. Files read from a remote node are kept only in memory."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ class ClientTls:
     key: Path | None = None
 
 
-def read_client_tls(visit: Visit, candidates: Sequence[ClientFiles], *, is_local: bool, now: datetime) -> ClientTls:
-    """Return the CA bundle and the first usable client certificate. Raises NodeError.
+def read_client_tls(session: Visit, candidates: Sequence[ClientFiles], *, is_local: bool, now: datetime) -> ClientTls:
+    """Return the CA bundle and the first usable client certificate.
 
-    If every certificate has expired, the first one is returned, so that the connection error reports the expiry.
-    Only the selected certificate's key is read.
+    If every certificate has expired, the first one is returned so that the connection error reports the expiry. Only
+    the selected certificate's key is read. Raises NodeError if the node cannot be queried.
     """
 
     def read(path: str) -> HeldFile | None:
         if not path.startswith("/"):
             return None
-        result = visit.run(scripts.READ_HEAD, path, str(_MAX_FILE_BYTES))
+        result = session.run(scripts.READ_HEAD, path, str(_MAX_FILE_BYTES))
         if result.status == scripts.IS_ABSENT:
             return None
-        file = HeldFile(path if is_local else f"{visit.node}:{path}")
+        file = HeldFile(path if is_local else f"{session.node}:{path}")
         file.body = result.output
         return file
 
@@ -53,7 +53,9 @@ def read_client_tls(visit: Visit, candidates: Sequence[ClientFiles], *, is_local
         cert = read(files.cert)
         certificate = _parse(cert.body) if cert is not None else None
         if certificate is not None and _allows_client_auth(certificate):
-            usable.append((certificate.not_valid_after_utc <= now, cert, files.key))
+            is_expired = certificate.not_valid_after_utc <= now
+            usable.append((is_expired, cert, files.key))
+
     for _, cert, key_path in sorted(usable, key=lambda entry: entry[0]):
         if (key := read(key_path)) is not None:
             return ClientTls(reference(cacert), reference(cert), reference(key))

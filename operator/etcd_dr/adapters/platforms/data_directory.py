@@ -1,14 +1,12 @@
-"""A member's data directory on a node: looked at, copied off, set aside, placed, put back. The same on every platform.
+"""Inspects, exports, replaces and restores a member's data directory on any platform.
 
-- What crosses the network is checked on arrival: the last member of a streamed archive is the list of the digests of
-  all files before it, and nothing is renamed into place until the node has read them back.
-- A node that has fetched the snapshot itself is sent the blocks in which the built database differs from that. Their
-  checksums only say what to send: the digest of the whole file is compared as for any other.
-- The database of a running member changes under the reader. What a few of its pages say counts only where nothing was
-  written meanwhile, as with a member that waits for a quorum.
-- Files that were deleted under a running etcd, which still has them open, may be the last copy of the data: they are
-  read by their names under /proc, and etcd gets its directories back, empty, because it would end without them.
-- The scripts here only look, but for KEEP_ALIVE; those that move data are in scripts.py.
+- Transferred files are verified against their SHA-256 digests on the node before they are renamed into place.
+- A running member can modify its database during a read. Values read from individual pages are used only if nothing was
+  written in the meantime, as is the case while a member waits for quorum.
+- Deleted files that etcd still has open may be the last copy of the data, so they are read through /proc. The deleted
+  directories are recreated empty, because etcd would otherwise exit.
+
+Except for `KEEP_ALIVE`, the scripts in this module are read-only. The scripts that move data are in `scripts`.
 """
 
 from __future__ import annotations
@@ -42,11 +40,15 @@ from etcd_dr.domain.nodes.report import DiskRoom, NodeReport, PathStatus
 from etcd_dr.domain.write_ahead_log import WalIdentity, WalUnreadable, has_wal_entries, read_wal_identity
 from etcd_dr.errors import FileUnreadable, NodeFault, NodeUnreachable
 
-# What cannot be looked at is never taken for what is not there: a member would be called lost for good. Data that a person
-# moved is found by what it holds, beside the directory and in it; a running etcd has a lock on its own.
-# A WAL file that is longer than what etcd allocates is full, and etcd has begun the next one (wal/wal.go, SegmentSizeBytes and
-# cut). Where that is missing and the database was written since, etcd starts, and ignores every write until its log is as
-# long as it was.
+# Prints the state of a data directory as NAME=VALUE lines. Arguments: DATA_DIR WAL_DIR (empty for the default).
+#
+# An unreadable path is an error. Reporting it as missing could cause the member to be declared permanently lost.
+# Manually moved data is recognized by its contents, inside or next to the data directory. Locked databases are skipped
+# because they belong to a running etcd.
+#
+# A WAL file that exceeds its preallocated size is full, so etcd has started the next file (wal/wal.go, SegmentSizeBytes
+# and cut). If that file is missing and the database was written later, the WAL is reported as unreadable. etcd would
+# start, but it would ignore all writes until the log regained its previous length.
 LOOK = """\
 d=$1 w=$2
 resolved() { readlink -f -- "$1" 2>/dev/null || printf '%s\\n' "$1"; }
@@ -112,7 +114,7 @@ is_unused_member() {
 }
 for name in "$d"/* "${d%/*}"/*; do
   case $name in "$d"|"$d/member"|*.etcd-dr-*) continue ;; esac
-  case $mounts in *" $name "*) continue ;; esac  # what was moved is on the same disk, and another one may hang
+  case $mounts in *" $name "*) continue ;; esac  # moved data stays on the same disk, and other mounts may hang
   if is_unused_member "$name"; then printf 'aside=%s\\n' "$name"; continue; fi
   case $name in "$d"/*|"$d"[!0-9A-Za-z]*|*[!0-9A-Za-z/]"${d##*/}") ;; *) continue ;; esac
   if is_unused_member "$name/member"; then printf 'aside=%s\\n' "$name/member"; fi
@@ -129,16 +131,17 @@ done 2>/dev/null < /proc/net/fib_trie || true
 while read -r address _; do printf 'address6=%s\\n' "$address"; done 2>/dev/null < /proc/net/if_inet6 || true
 """
 
-# $1 a directory, $2 what the name of a file below it looks like. Prints the name under /proc by which a running etcd
-# still holds such a file open after it was deleted, and its size. In a container the directory has another name, and
-# another etcd may have the same: so places on the disk are compared. The list of mounts is read at once, because lines are
-# missed while pods come and go.
+# Prints the /proc path and the size of a deleted file that etcd still has open. Arguments: DIRECTORY FILE_PATTERN.
+#
+# Files are compared by device and on-disk path, because a container sees the directory under a different path, and
+# another etcd may use the same path. The mount table is read in one pass, because reading it line by line skips entries
+# while pods start and stop.
 FIND_HELD = f"""\
 on_disk() {{
   cat -- "$1" | {{
     best= disk=
     while read -r _ _ device root point _; do
-      case $root$point in *\\\\*) root=$(printf %b "$root") point=$(printf %b "$point") ;; esac  # a space is \\040
+      case $root$point in *\\\\*) root=$(printf %b "$root") point=$(printf %b "$point") ;; esac  # decode octal escapes
       case $2/ in "${{point%/}}"/*) ;; *) continue ;; esac
       if [ ${{#point}} -ge ${{#best}} ]; then
         best=$point root=${{root%//deleted}}
@@ -163,10 +166,11 @@ done 2>/dev/null
 exit {IS_ABSENT}
 """
 
-# $1 the data directory, $2 that of the WAL where it lies apart, $3 the name under /proc of a deleted file that etcd
-# holds open. etcd looks into both every 30 s, and ends where one is gone (server/etcdserver/server.go, purgeFile). So
-# they are made anew, empty, where $4 says so. That fails where a container had the deleted directory itself: it sees no
-# other one.
+# Recreates etcd's deleted directories if RECREATE is not empty. Arguments: DATA_DIR WAL_DIR PROC_FD_PATH RECREATE.
+#
+# etcd lists the snapshot and WAL directories every 30 s and exits if either is missing (server/etcdserver/server.go,
+# purgeFile). The script exits with `EXIT_NOT_FOUND` if etcd still cannot see the directory, as happens when its
+# container mounted the deleted directory itself.
 KEEP_ALIVE = f"""\
 held=$(readlink -- "$3") process=${{3%/fd/*}}
 owner=$(stat -c %u:%g -- "$process")
@@ -183,58 +187,70 @@ _BLOCKS_OF_A_PIECE = 64
 _PEEK_BLOCK_BYTES = 1024
 _LOOKS = 3
 _UNUSED = DatabasePeek(revision=1, consistent_index=None, term=None)
-"""Of a database without a record: neither a key, nor the member list that a member begins with."""
+"""The result for a database that contains neither keys nor the initial member list."""
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """What makes a built database of a fetched snapshot: the numbers of the blocks to send, and its SHA-256 as hex."""
+    """The blocks in which a restored database differs from its snapshot, and the database's hex SHA-256 digest."""
 
     blocks: Sequence[int]
     digest: str
 
 
-def archive_of(source: Path, difference: Difference | None = None) -> Feed:
-    """Return what pushes the directory as a tar archive that ends with the digests of its files."""
+def archive_of(source: Path, delta: Difference | None = None) -> Feed:
+    """Return a callable that streams the directory as a tar archive, with the file digests at the end.
 
-    def push(write: Write) -> None:
-        # Not tarfile's stream mode ("w|"): its buffer is copied once for each piece that is added.
+    If `delta` is given, the archive contains only the changed blocks of the database.
+    """
+
+    def write_archive(write: Write) -> None:
+        # Avoid tarfile's stream mode ("w|"), which copies its buffer on every write.
         with tarfile.TarFile(
             fileobj=_Sink(write), mode="w", format=tarfile.GNU_FORMAT, copybufsize=_READ_BYTES
         ) as archive:
             digests = []
             sizes = []
-            for directory, names, files in os.walk(source):
-                names.sort()
-                where = Path(directory).relative_to(source)
-                entry = tarfile.TarInfo(str(where))
+            for directory, subdirectories, files in os.walk(source):
+                subdirectories.sort()
+                relative_dir = Path(directory).relative_to(source)
+                entry = tarfile.TarInfo(str(relative_dir))
                 entry.type = tarfile.DIRTYPE
                 entry.mode = 0o700
                 archive.addfile(entry)
                 for name in sorted(files):
-                    if difference is not None and where / name == Path(DATABASE):
-                        for number, piece in _pieces(source / DATABASE, difference.blocks):
-                            archive.addfile(_file_entry(f"{scripts.PIECE}{number}", len(piece)), io.BytesIO(piece))
-                        digests.append(f"{difference.digest}  ./{DATABASE}\n")
+                    if delta is not None and relative_dir / name == Path(DATABASE):
+                        for number, chunk in _pieces(source / DATABASE, delta.blocks):
+                            archive.addfile(_file_entry(f"{scripts.PIECE}{number}", len(chunk)), io.BytesIO(chunk))
+                        digests.append(f"{delta.digest}  ./{DATABASE}\n")
                         continue
                     with Path(directory, name).open("rb") as file:
                         size = os.fstat(file.fileno()).st_size
-                        sent = _end_of_content(file, size) if name.endswith(".wal") else size
+                        content_size = _end_of_content(file, size) if name.endswith(".wal") else size
                         reader = _Digesting(file)
-                        archive.addfile(_file_entry(str(where / name), sent), reader)
-                    digests.append(f"{reader.digest.hexdigest()}  ./{where / name}\n")
-                    if sent < size:
-                        sizes.append(f"{size} ./{where / name}\n")
+                        archive.addfile(_file_entry(str(relative_dir / name), content_size), reader)
+                    digests.append(f"{reader.digest.hexdigest()}  ./{relative_dir / name}\n")
+                    if content_size < size:
+                        sizes.append(f"{size} ./{relative_dir / name}\n")
             for name, lines in ((scripts.SIZES, sizes), (scripts.DIGESTS, digests)):
-                listed = "".join(lines).encode()
-                archive.addfile(_file_entry(name, len(listed)), io.BytesIO(listed))
+                listing = "".join(lines).encode()
+                archive.addfile(_file_entry(name, len(listing)), io.BytesIO(listing))
 
-    return push
+    return write_archive
 
 
 def _pieces(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
-    """Yield these blocks of a file with the number of the first, neighbours together: each costs the node a process."""
-    runs = groupby(enumerate(blocks), key=lambda each: (each[1] - each[0], each[1] // _BLOCKS_OF_A_PIECE))
+    """Yield the first block number and the contents of each run of adjacent blocks.
+
+    Adjacent blocks are merged because the node starts a process for each chunk.
+    """
+
+    def chunk_key(indexed_block: tuple[int, int]) -> tuple[int, int]:
+        index, number = indexed_block
+        # The difference between block number and index is constant within a run of adjacent blocks.
+        return number - index, number // _BLOCKS_OF_A_PIECE
+
+    runs = groupby(enumerate(blocks), key=chunk_key)
     with path.open("rb") as file:
         for _, run in runs:
             numbers = [number for _, number in run]
@@ -243,7 +259,7 @@ def _pieces(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
 
 
 def _summed(path: Path) -> tuple[list[bytes], str]:
-    """Return the checksum of each block of a file, and the SHA-256 of all of it."""
+    """Return the checksum of each block and the SHA-256 digest of the entire file."""
     checksums = []
     digest = hashlib.sha256()
     with path.open("rb") as file:
@@ -254,8 +270,7 @@ def _summed(path: Path) -> tuple[list[bytes], str]:
 
 
 def _end_of_content(file: io.BufferedReader, size: int) -> int:
-    """Return where the zeros begin that a file ends in, in whole blocks; the file is read from its
-    beginning afterwards."""
+    """Return the file's size without trailing all-zero blocks, and rewind the file."""
     end = size
     while end > 0:
         start = (end - 1) // _READ_BYTES * _READ_BYTES
@@ -288,7 +303,7 @@ class _Digesting:
 
 
 class _Sink(io.RawIOBase):
-    """Lets tarfile write into a pipe's write function."""
+    """Adapts a write callback to the file interface that tarfile requires."""
 
     def __init__(self, write: Write) -> None:
         self._write = write
@@ -304,9 +319,10 @@ class _Sink(io.RawIOBase):
 
 
 class DataDirectory:
-    """The data directory of one node, for one visit.
+    """A member's data directory, accessed through a node session.
 
-    `wal_dir` is that of the WAL where it lies apart; `owner` (user:group) is for a directory that has no predecessor.
+    `wal_dir` is set if the WAL is stored separately. `owner` (`user:group`) applies to installed data if there is no
+    previous directory to inherit the owner from.
     """
 
     def __init__(self, visit: Visit, data_dir: str, wal_dir: str | None = None, *, owner: str = "") -> None:
@@ -322,145 +338,149 @@ class DataDirectory:
     def look(
         self, seen: NodeReport | None = None, *, is_running: bool, peeks: bool = True, is_hurried: bool = False
     ) -> NodeReport:
-        """Return the report with what is there; `peeks`: also what a few pages of the database tell, which are read
-        anyway where a disk is missing. `is_hurried`: what was not read in half of the time is left open; else that is
-        an error as any other.
+        """Return `report` with the state of the data directory added.
 
-        Raises NodeUnreachable, NodeDenied: where it cannot be looked at, nothing is said of the data.
+        Database metadata is read if `reads_pages` is true or the data disk is not mounted. With `is_best_effort`, that
+        read gets half of the remaining time, and a timeout is not an error.
+
+        Raises NodeUnreachable or NodeDenied if the directory cannot be inspected.
         """
         seen = seen or NodeReport(self._visit.node)
         try:
             output = self._run(LOOK).output.decode(errors="replace")
-        except NodeFault as error:  # the disk answers with errors
+        except NodeFault as error:  # for example, a disk I/O error
             data = DataState(self._data_dir, exists=True, damage=f"cannot read the directory: {error.message}")
             return replace(seen, data=data)
+
         lines = [line.partition("=")[::2] for line in output.splitlines()]
-        found = dict(lines)
-        exists = "exists" in found
-        has_wal = "wal" in found
-        size = int(found["database"]) if found.get("database", "").isdigit() else None
+        fields = dict(lines)
+        exists = "exists" in fields
+        has_wal = "wal" in fields
+        size = int(fields["database"]) if fields.get("database", "").isdigit() else None
+
         unreadable: list[str] = []
         identity = None
-        peeked = None
+        database_peek = None
         is_unused = False
         if has_wal:
-            identity, problem = wal_identity(found.get("head", ""))
+            identity, problem = wal_identity(fields.get("head", ""))
             if problem:
-                unreadable.append(f"cannot read the WAL file {found['wal']}: {problem}")
-        if size is not None and (peeks or "unmounted" in found):
+                unreadable.append(f"cannot read the WAL file {fields['wal']}: {problem}")
+        if size is not None and (peeks or "unmounted" in fields):
             path = f"{self._data_dir}/{DATABASE}"
             try:
-                visit = self._visit.share(1 / 2) if is_hurried else self._visit
-                peeked, problem = _peek(path, visit, size=size, is_in_use=is_running)
+                session = self._visit.share(1 / 2) if is_hurried else self._visit
+                database_peek, problem = _peek(path, session, size=size, is_in_use=is_running)
             except NodeUnreachable:
                 if not is_hurried:
                     raise
-                peeked = None
+                database_peek = None
                 problem = ""
-            # The first WAL file of an unused one has its ids and nothing else.
-            has_entries = has_wal and (identity is None or has_wal_entries(bytes.fromhex(found["head"])))
-            is_unused = peeked == _UNUSED and not has_entries
+            # The first WAL file of an unused member contains only the cluster and member IDs.
+            has_entries = has_wal and (identity is None or has_wal_entries(bytes.fromhex(fields["head"])))
+            is_unused = database_peek == _UNUSED and not has_entries
             if problem and not is_unused:
-                peeked = None
+                database_peek = None
                 if not is_running:
                     unreadable.append(f"cannot read the database: {problem}")
+
         damage = what_is_damaged(has_wal=has_wal, has_database=size is not None, unreadable=unreadable)
-        written = [int(value) for name, value in lines if name == "written" and value.isdigit()]
-        begun = int(found["begun"]) if found.get("begun", "").isdigit() else 0  # not every file system or stat knows
+        modification_times = [int(value) for name, value in lines if name == "written" and value.isdigit()]
+        # Some file systems and `stat` implementations do not report a creation time.
+        creation_time = int(fields["begun"]) if fields.get("begun", "").isdigit() else 0
         state = DataState(
-            directory=found.get("directory", self._data_dir),
+            directory=fields.get("directory", self._data_dir),
             exists=exists,
             has_wal=has_wal,
             database_bytes=size,
             cluster_id=identity.cluster_id if identity is not None else None,
             member_id=identity.member_id if identity is not None else None,
-            peek=peeked,
+            peek=database_peek,
             damage="" if is_unused else damage,
             set_aside=tuple(value for name, value in lines if name == "aside"),
-            written_at=datetime.fromtimestamp(max(written), tz=UTC) if written else None,
+            written_at=datetime.fromtimestamp(max(modification_times), tz=UTC) if modification_times else None,
             is_unused=is_unused,
-            begun_at=datetime.fromtimestamp(begun, tz=UTC) if begun else None,
+            begun_at=datetime.fromtimestamp(creation_time, tz=UTC) if creation_time else None,
         )
         seen = replace(seen, addresses=frozenset(_addresses(lines)))
-        if "unmounted" in found and is_below_mount_point(state):
-            return replace(seen, data=None, missing_disk=MissingDisk(found["unmounted"], state.directory))
+        if "unmounted" in fields and is_below_mount_point(state):
+            return replace(seen, data=None, missing_disk=MissingDisk(fields["unmounted"], state.directory))
         return replace(
             seen,
             data=state,
             data_paths=tuple(path_status(value) for name, value in lines if name == "path"),
-            disk=_disk(found.get("disk", "")),
-            fixed=found.get("fixed", ""),
+            disk=_disk(fields.get("disk", "")),
+            fixed=fields.get("fixed", ""),
         )
 
     def look_at_deleted(self, data: DataState, *, keeps_alive: bool) -> DataState:
-        """Return the state with what a running etcd still holds open of the part that was deleted.
+        """Return `data` updated with the deleted files that a running etcd still has open.
 
-        `keeps_alive`: etcd gets its directories back, empty, without which it ends.
+        If `keeps_alive` is true, the deleted directories are recreated so that etcd does not exit.
         """
         has_database = data.database_bytes is not None
         if not has_database:
-            held = self._find_held(self._data_dir, DATABASE)
+            open_file = self._find_held(self._data_dir, DATABASE)
         elif self._wal_dir:
-            held = self._find_held(self._wal_dir, "*.wal")
+            open_file = self._find_held(self._wal_dir, "*.wal")
         else:
-            held = self._find_held(self._data_dir, "member/wal/*.wal")
-        if held is None:
+            open_file = self._find_held(self._data_dir, "member/wal/*.wal")
+        if open_file is None:
             return data
-        path, size = held
-        kept = self._run(KEEP_ALIVE, path, "keep" if keeps_alive else "")
-        data = replace(data, is_held_open=True, ends_soon=kept.status == scripts.IS_ABSENT)
+        path, size = open_file
+        result = self._run(KEEP_ALIVE, path, "keep" if keeps_alive else "")
+        data = replace(data, is_held_open=True, ends_soon=result.status == scripts.IS_ABSENT)
         if has_database:
             return data
         return replace(data, held_bytes=size, peek=_peek(path, self._visit, size=size, is_in_use=False)[0])
 
     def export(self, write: Write) -> None:
-        """Push a tar archive of the directory, and of a WAL directory apart from it, with names from the root."""
+        """Stream a tar archive of the data and WAL directories, with paths relative to the file system root."""
         if self._run(scripts.EXPORT, write=write).status == scripts.IS_ABSENT:
             raise self._absent(self._data_dir)
 
     def read_database(self, write: Write) -> None:
-        """Push the database file, and compare its digest with the one that the node computes afterwards.
+        """Stream the database file, then verify its digest against the file on the node.
 
-        One that was deleted under a running etcd is read from what that one holds open.
+        If the file was deleted while etcd is running, it is read through etcd's open file descriptor.
         """
         digest = hashlib.sha256()
 
-        def pass_on(chunk: bytes) -> None:
+        def hash_and_write(chunk: bytes) -> None:
             digest.update(chunk)
             write(chunk)
 
         path = f"{self._data_dir}/{DATABASE}"
-        done = self._visit.run(scripts.READ_WHOLE, path, write=pass_on)
-        if done.status == scripts.IS_ABSENT:
-            held = self._find_held(self._data_dir, DATABASE)
-            if held is None:
+        result = self._visit.run(scripts.READ_WHOLE, path, write=hash_and_write)
+        if result.status == scripts.IS_ABSENT:
+            open_file = self._find_held(self._data_dir, DATABASE)
+            if open_file is None:
                 raise self._absent(path)
-            path = held[0]
-            self._visit.run(scripts.READ_WHOLE, path, write=pass_on)
-        theirs = self._visit.output(scripts.DIGEST, path).decode().split(" ")[0]
-        if theirs.removeprefix("\\") != digest.hexdigest():
+            path = open_file[0]
+            self._visit.run(scripts.READ_WHOLE, path, write=hash_and_write)
+        remote_digest = self._visit.output(scripts.DIGEST, path).decode().split(" ")[0]
+        if remote_digest.removeprefix("\\") != digest.hexdigest():
             raise self._visit.fault(
                 "the database changed while it was being read, or was corrupted in transit",
                 next_step="Make sure that no etcd process is using this data directory, then run the same command "
                 "again.",
-                context={"path": path, "sha256_here": digest.hexdigest(), "sha256_there": theirs},
+                context={"path": path, "sha256_here": digest.hexdigest(), "sha256_there": remote_digest},
             )
 
     def files(self) -> ShellMemberFiles:
-        """Return the member's files."""
         wal = self._wal_dir or f"{self._data_dir}/member/wal"
         return ShellMemberFiles(self._visit, f"{self._data_dir}/member/snap", wal)
 
     def set_aside(self) -> str | None:
-        """Rename the member's part of it, and return the new name; None where there was nothing."""
+        """Move the member's data aside and return its new path, or None if there was nothing to move."""
         return self._run(scripts.SET_ASIDE, self._visit.recovery_id).output.decode().strip() or None
 
     def put_back(self) -> bool:
-        """Undo what this recovery placed and set aside; say whether there was anything."""
+        """Restore the directory to its state before this recovery, and return whether anything changed."""
         return bool(self._run(scripts.PUT_BACK, self._visit.recovery_id).output.strip())
 
     def put(self, source: Path) -> None:
-        """Bring a directory that was built here into place, whole."""
+        """Atomically install the local data directory `source` on the node."""
         lines = self._prepare(scripts.PREPARE_PLACE, source)
         if not lines:
             return
@@ -472,27 +492,34 @@ class DataDirectory:
             self._run(scripts.RECEIVE, *arguments, feed=archive_of(source))
 
     def put_fetched(self, source: Path, fetching: Callable[[str], AbstractContextManager[object]]) -> int | None:
-        """Do as `put`, from a snapshot that the node fetches itself. Return how many bytes of the database were sent;
-        None where the data was in place already.
+        """Install `source` by sending only its differences from a snapshot that the node downloads.
 
-        `fetching` takes a directory of the node. It begins to fill it as adapters/fetcher.py does, and is left when
-        that is done.
+        `fetching` takes a directory on the node and returns a context manager. Entering it starts the download (see
+        `adapters.fetcher`), and leaving it waits for completion.
+
+        Returns the number of database bytes sent, or None if the data was already installed.
         """
         lines = self._prepare(scripts.PREPARE_FETCH, source)
         if not lines:
             return None
-        with nullcontext() if "whole" in lines else fetching(lines[0]):
-            ours, digest = _summed(source / DATABASE)
-        theirs = self._visit.output(scripts.READ_WHOLE, f"{lines[0]}/{CHECKSUMS}").split()
-        theirs += [checksum(bytes(BLOCK_BYTES))] * (len(ours) - len(theirs))  # a file that is made longer gets zeros
-        blocks = [number for number, own in enumerate(ours) if own != theirs[number]]
+
+        download_dir = lines[0]
+        is_downloaded = "whole" in lines
+        with nullcontext() if is_downloaded else fetching(download_dir):
+            local_checksums, digest = _summed(source / DATABASE)
+
+        remote_checksums = self._visit.output(scripts.READ_WHOLE, f"{download_dir}/{CHECKSUMS}").split()
+        # The node pads the snapshot with zeros to the size of the database.
+        remote_checksums += [checksum(bytes(BLOCK_BYTES))] * (len(local_checksums) - len(remote_checksums))
+        blocks = [number for number, expected in enumerate(local_checksums) if expected != remote_checksums[number]]
+
         sizes = (str((source / DATABASE).stat().st_size), str(BLOCK_BYTES))
         arguments = (self._visit.recovery_id, self._owner, "700", secrets.token_hex(4), *sizes)
         self._run(scripts.RECEIVE, *arguments, feed=archive_of(source, Difference(blocks, digest)))
         return len(blocks) * BLOCK_BYTES
 
     def _prepare(self, script: str, source: Path) -> list[str]:
-        """Return the lines of a script that makes way for the built directory; none where it is in place."""
+        """Run a preparation script and return its output lines, which are empty if the data is already installed."""
         if not (source / DATABASE).is_file() or not any((source / "member" / "wal").glob("*.wal")):
             raise FileUnreadable(
                 "the data directory is incomplete: the database or the WAL is missing", subject=str(source)
@@ -517,26 +544,25 @@ class DataDirectory:
             )
 
     def _find_held(self, directory: str, pattern: str) -> tuple[str, int] | None:
-        """Return the name under /proc, and the size, of a deleted file that an etcd still has open;
-        None: there is none."""
-        found = self._visit.run(FIND_HELD, directory, pattern)
-        if found.status == scripts.IS_ABSENT:
+        """Return the /proc path and size of a deleted file that etcd still has open, or None if no file matches."""
+        result = self._visit.run(FIND_HELD, directory, pattern)
+        if result.status == scripts.IS_ABSENT:
             return None
-        path, size = found.output.decode().splitlines()[:2]
+        path, size = result.output.decode().splitlines()[:2]
         return path, int(size)
 
     def _run(self, script: str, *arguments: str, write: Write | None = None, feed: Feed | None = None) -> Completed:
-        places = (self._data_dir, self._wal_dir or "")
-        return self._visit.run(script, *places, *arguments, write=write, feed=feed)
+        directories = (self._data_dir, self._wal_dir or "")
+        return self._visit.run(script, *directories, *arguments, write=write, feed=feed)
 
     def _absent(self, path: str) -> NodeFault:
         return NodeFault("the path does not exist on the node", subject=f"{self._visit.node}:{path}")
 
 
-def _peek(path: str, visit: Visit, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
-    """Return what a few pages of a database tell, or why they cannot be read.
+def _peek(path: str, session: Visit, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
+    """Read the database's metadata, and return it with an error message that is empty on success.
 
-    One in motion grows, and may not be readable in one look.
+    A failed read is retried, because etcd may be modifying the file.
     """
 
     def read_at(offset: int, count: int) -> bytes:
@@ -544,7 +570,7 @@ def _peek(path: str, visit: Visit, *, size: int, is_in_use: bool) -> tuple[Datab
         first = offset // unit
         last = -(-(offset + count) // unit)
         blocks = (path, str(first), str(last - first))
-        raw = visit.output(scripts.READ_PART, *blocks)
+        raw = session.output(scripts.READ_PART, *blocks)
         return raw[offset - first * unit :][:count]
 
     if size == 0:
@@ -560,14 +586,17 @@ def _peek(path: str, visit: Visit, *, size: int, is_in_use: bool) -> tuple[Datab
         except NodeFault as error:
             return None, error.message
         except NodeUnreachable:
-            if problem:  # there was no time for another look, and one was made
+            if problem:  # the retry timed out, so report the earlier failure
                 break
             raise
     return None, problem
 
 
 def wal_identity(head: str) -> tuple[WalIdentity | None, str]:
-    """Return whose WAL it is from the head of its first file, in hexadecimal digits, or why that cannot be read."""
+    """Parse the cluster and member IDs from a hex-encoded WAL header.
+
+    Returns the IDs and an empty string, or None and an error message.
+    """
     try:
         return read_wal_identity(bytes.fromhex(head)), ""
     except ValueError as error:
@@ -575,7 +604,7 @@ def wal_identity(head: str) -> tuple[WalIdentity | None, str]:
 
 
 def _addresses(lines: Sequence[tuple[str, ...]]) -> Iterator[str]:
-    """Yield the node's addresses; /proc/net/if_inet6 has those of IPv6 as 32 digits."""
+    """Yield the node's IP addresses. /proc/net/if_inet6 lists IPv6 addresses as 32 hex digits."""
     for name, value in lines:
         if name == "address":
             yield value
@@ -584,14 +613,14 @@ def _addresses(lines: Sequence[tuple[str, ...]]) -> Iterator[str]:
 
 
 def path_status(line: str) -> PathStatus:
-    """Return a path from `stat -c '%F|%u|%g|%a|%s|%n'`."""
+    """Parse a line printed by `stat -c '%F|%u|%g|%a|%s|%n'`."""
     kind, owner, group, mode, size, path = line.split("|", 5)
     return PathStatus(path, kind, int(owner), int(group), int(mode, 8), int(size))
 
 
-def _disk(answer: str) -> DiskRoom | None:
-    """Return the file system from `stat -f -c '%a %S %b %d %c %T'`, None where it says something else."""
-    words = answer.split(maxsplit=5)
+def _disk(stat_output: str) -> DiskRoom | None:
+    """Parse the output of `stat -f -c '%a %S %b %d %c %T'`, or return None if it is malformed."""
+    words = stat_output.split(maxsplit=5)
     if len(words) != 6 or not all(word.isdigit() for word in words[:5]):
         return None
     available, block, blocks, free_inodes, inodes = map(int, words[:5])
@@ -604,7 +633,7 @@ def _disk(answer: str) -> DiskRoom | None:
     )
 
 
-def _free_bytes(answer: str) -> int | None:
-    """Return the free bytes from `stat -f -c '%a %S'`, None where it says something else."""
-    parts = answer.split()
+def _free_bytes(stat_output: str) -> int | None:
+    """Return the free bytes from the output of `stat -f -c '%a %S'`, or None if it is malformed."""
+    parts = stat_output.split()
     return int(parts[0]) * int(parts[1]) if len(parts) == 2 and all(part.isdigit() for part in parts) else None

@@ -1,4 +1,7 @@
-"""Detects how a node runs etcd: as a static pod, as a systemd unit, or inside k3s, RKE2 or k0s. Only reads."""
+"""Detects whether a node runs etcd as a static pod, as a systemd unit, or inside k3s, RKE2 or k0s.
+
+Detection does not modify the node.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ _API_SERVER_MANIFEST = "kube-apiserver.yaml"
 _API_SERVER_UNIT = "kube-apiserver.service"
 _ENCRYPTION_FLAG = "encryption-provider-config"
 
-# $1 the properties, then the units.
+# Prints the kubelet's static pod path and the properties of systemd units. Arguments: PROPERTIES UNIT...
 _SHOW_UNITS = """\
 section staticPodPath
 sed -n 's/^staticPodPath: *//p' /var/lib/kubelet/config.yaml 2>/dev/null
@@ -37,13 +40,13 @@ fi
 """
 
 
-def detect_setup(visit: Visit) -> NodeSetup | Server:
-    """Return how the node runs etcd, or the distribution that runs it. Raises NodeError if it runs none."""
-    probe = Probe(visit, is_for_doctor=False)
+def detect_setup(session: Visit) -> NodeSetup | Server:
+    """Return the node's etcd setup, or the distribution that embeds etcd. Raises NodeError if etcd is not found."""
+    probe = Probe(session, is_for_doctor=False)
     unit_names = (*ETCD_UNITS, _API_SERVER_UNIT, *(distribution.unit for distribution in DISTRIBUTIONS))
-    answers = probe.ask(_SHOW_UNITS, PROPERTIES, *unit_names)
-    units = {name: unit for name, text in answers.below("unit:") if (unit := Unit.parse(text)).exists}
-    directory = (answers.text("staticPodPath") or "").strip("'\" ").rstrip("/") or _USUAL.manifests_dir
+    sections = probe.ask(_SHOW_UNITS, PROPERTIES, *unit_names)
+    units = {name: unit for name, text in sections.below("unit:") if (unit := Unit.parse(text)).exists}
+    directory = (sections.text("staticPodPath") or "").strip("'\" ").rstrip("/") or _USUAL.manifests_dir
     # This script also finds the manifests that an unfinished recovery moved away.
     parent = str(PurePosixPath(directory).parent)
     manifests = _manifests(
@@ -55,38 +58,38 @@ def detect_setup(visit: Visit) -> NodeSetup | Server:
         try:
             launch = read_manifest(manifest, read_config=partial(probe.output, READ_CONFIG)).launch
         except ManifestUnreadable as error:
-            raise visit.fault(
+            raise session.fault(
                 f"cannot use {directory}/{_USUAL.manifest}: {error}",
                 next_step="Compare the pod manifest with the same file on another control-plane node.",
             ) from error
         files = _client_files(api_server, {}, launch.settings, on_host=partial(_on_host, manifest))
         return NodeSetup("static-pod", directory, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
     if (name := next((name for name in ETCD_UNITS if name in units), None)) is not None:
-        return _unit_setup(name, units[name], api_server, visit)
+        return _unit_setup(name, units[name], api_server, session)
     for distribution in DISTRIBUTIONS:
         if distribution.unit in units:
             return Server(distribution)
-    raise visit.fault(
+    raise session.fault(
         f"etcd was not found: neither {directory}/{_USUAL.manifest} nor the unit {ETCD_UNITS[0]} exists",
         next_step="If etcd is set up differently, describe the nodes in a configuration file. See `etcd-dr docs "
         "control-planes`.",
     )
 
 
-def _unit_setup(name: str, unit: Unit, api_server: Mapping[str, str], visit: Visit) -> NodeSetup:
-    launch, _ = SystemdService(visit, SystemdSection(unit=name)).launch()
+def _unit_setup(name: str, unit: Unit, api_server: Mapping[str, str], session: Visit) -> NodeSetup:
+    launch, _ = SystemdService(session, SystemdSection(unit=name)).launch()
     if launch is None:
-        raise visit.fault(
+        raise session.fault(
             f"cannot determine etcd's data directory from the unit {name}",
             next_step=hint("Check the unit on the node:", ShellCommand(f"systemctl cat {name}")),
         )
-    environment = unit.environment(Probe(visit, is_for_doctor=False).read_files(*unit.environment_files).values())
+    environment = unit.environment(Probe(session, is_for_doctor=False).read_files(*unit.environment_files).values())
     files = _client_files(api_server, environment, launch.settings, on_host=str)
     return NodeSetup("systemd", name, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
 
 
 def _manifests(answers: Answers) -> dict[str, bytes]:
-    """Return each manifest by file name. The first line of a response is the manifest's path."""
+    """Return the manifest contents by file name, skipping the path on the first line of each section."""
     return {file: text.partition("\n")[2].encode() for file, text in answers.below("at:")}
 
 
@@ -103,7 +106,7 @@ def _api_server_files(manifest: bytes | None, unit: Unit | None, probe: Probe) -
 
 
 def _on_host(manifest: bytes, path: str) -> str:
-    """Return the host path of a file in the pod. It is empty if the file is not on a hostPath volume."""
+    """Return the host path of a file in the pod, or an empty string if the file is not on a hostPath volume."""
     with suppress(ManifestUnreadable):
         return host_path(manifest, path) if path else ""
     return ""

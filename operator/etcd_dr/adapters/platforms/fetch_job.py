@@ -1,11 +1,11 @@
-"""A Job that fetches a large snapshot onto the claim of one pod, so that little has to go through `exec`.
+"""Downloads a large snapshot to a member's PVC with a Job, so that little data has to pass through `exec`.
 
-- It runs adapters/fetcher.py of etcd-dr's own image beside the keeper, as the keeper's user and with its mounts.
-- It has neither the store's credentials nor an identity: a Secret holds a presigned URL and the key of this one file.
-- Its name follows from pod and recovery, so a resume goes on with one that runs. Where no resume comes, it ends by its
-  deadline and Kubernetes deletes it; the Secret belongs to it and goes with it.
-- Its container is watched, not its status: a sidecar of a service mesh would keep it from ever completing.
-- Whatever keeps it from working is raised as soon as it shows, because `exec` is still there.
+- The Job runs `adapters.fetcher` from the etcd-dr image, with the same node, user and mounts as the utility pod.
+- The Job receives no store credentials or private keys. A Secret provides a presigned URL and the key for one file.
+- The Job's name is derived from the pod name and recovery ID, so a resumed recovery reuses a running Job. An abandoned
+  Job stops at its deadline, and Kubernetes deletes it along with its Secret.
+- Completion is read from the container status, because a service mesh sidecar would keep the Job from completing.
+- Failures are raised immediately, because the caller can fall back to `exec`.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ _KEPT_SECONDS = 300
 _LOOK_AGAIN_SECONDS = 0.5
 _SECONDS_FOR_A_POD = 20.0
 _SECONDS_TO_START = 120.0
-"""With the pull of the image."""
+"""The time allowed for the pod to start, including the image pull."""
 _ON_ITS_WAY = (None, "ContainerCreating", "PodInitializing")
 
 
 class FetchingPod(ShellNode):
-    """The node of one pod; implements ports.control_plane.FetchingNode, too.
+    """A pod node that implements `FetchingNode` by downloading snapshots with a Job.
 
-    `keeper` returns a new template like the pod that mounts the claim, for that pod's node.
+    `pod_template` returns a new template with the same mounts and node as the member's utility pod.
     """
 
     def __init__(
@@ -60,7 +60,11 @@ class FetchingPod(ShellNode):
         super().__init__(shell, serve)
         self.fetches_from_bytes = section.job_from_bytes
         self._image = section.image
-        self._job = partial(FetchJob, pods, image=section.image or "", keeper=keeper, pause=pause)
+
+        def create_job(session: Visit) -> FetchJob:
+            return FetchJob(pods, session, image=section.image or "", keeper=keeper, pause=pause)
+
+        self._job = create_job
 
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
         if not self._image:
@@ -72,7 +76,7 @@ class FetchingPod(ShellNode):
         try:
             sent_bytes = service.data().put_fetched(source, partial(job.fetching, download=download))
         except Cancelled:
-            raise  # the Job goes on for the resume
+            raise  # leave the Job running so that a resumed recovery can reuse it
         except EtcdDrError:
             job.delete()
             raise
@@ -86,7 +90,7 @@ class FetchingPod(ShellNode):
 
 
 class FetchJob:
-    """The Job of one pod in one recovery."""
+    """The Job that downloads the snapshot for one pod during a recovery."""
 
     def __init__(
         self, pods: StatefulSetApi, visit: Visit, *, image: str, keeper: Callable[[], dict[str, Any]], pause: Pause
@@ -96,20 +100,21 @@ class FetchJob:
         self._image = image
         self._keeper = keeper
         self._pause = pause
-        own = hashlib.sha256(f"{visit.node}/{visit.recovery_id}".encode()).hexdigest()[:8]
-        self.name = f"{visit.node[:40].rstrip('.-')}-fetch-{own}"  # it becomes a label, which has 63 characters
+        suffix = hashlib.sha256(f"{visit.node}/{visit.recovery_id}".encode()).hexdigest()[:8]
+        # The name is used as a label value, which is limited to 63 characters.
+        self.name = f"{visit.node[:40].rstrip('.-')}-fetch-{suffix}"
         self._jobs = f"/apis/batch/v1/namespaces/{pods.namespace}/jobs"
 
     @contextmanager
     def fetching(self, directory: str, download: Download) -> Iterator[None]:
-        """Start the Job or find it, and wait for it when the block is left. Raises NodeFault, KubernetesError."""
+        """Start or reuse the Job on entry, and wait for it on exit. Raises NodeFault or KubernetesError on failure."""
         job = self._start(directory, download)
         yield
         self._wait(job)
 
     def delete(self) -> None:
-        """Delete it with its pod and its Secret, which the API would leave behind unless it is told. Never raises."""
-        with suppress(KubernetesError):  # then its deadline does it
+        """Delete the Job along with its pod and Secret, which the API would orphan by default. Ignore API errors."""
+        with suppress(KubernetesError):  # the Job's deadline and TTL clean it up eventually
             self._pods.api.delete(f"{self._jobs}/{self.name}?propagationPolicy=Background")
 
     def _start(self, directory: str, download: Download) -> Document:
@@ -118,7 +123,8 @@ class FetchJob:
             job: Document | None = api.get(f"{self._jobs}/{self.name}")
         except ResourceMissing:
             job = None
-        if job is not None and {"failed", "succeeded"} & job.get("status", {}).keys():  # and its file is not there
+        # A finished Job must be replaced, because this method is only called if the download is missing.
+        if job is not None and {"failed", "succeeded"} & job.get("status", {}).keys():
             self.delete()
             job = None
         job = job or api.create(self._jobs, self._manifest(directory))
@@ -144,9 +150,9 @@ class FetchJob:
             "terminationMessagePolicy": "FallbackToLogsOnError",
             "volumeMounts": [*container["volumeMounts"], {"name": "etcd-dr-fetch", "mountPath": _ORDER}],
         }
-        # A name of its own: that of an earlier Job may be on its way out.
-        order = {"name": "etcd-dr-fetch", "secret": {"secretName": f"{self.name}-{secrets.token_hex(3)}"}}
-        spec["volumes"].append(order)
+        # Use a unique name, because the Secret of an earlier Job may still be awaiting deletion.
+        request_volume = {"name": "etcd-dr-fetch", "secret": {"secretName": f"{self.name}-{secrets.token_hex(3)}"}}
+        spec["volumes"].append(request_volume)
         template["metadata"]["labels"] |= labels
         return {
             "metadata": {"name": self.name, "labels": labels},
@@ -160,10 +166,10 @@ class FetchJob:
 
     def _wait(self, job: Document) -> None:
         selector = ",".join(f"{name}={value}" for name, value in job["spec"]["selector"]["matchLabels"].items())
-        begun = time.monotonic()
+        started_at = time.monotonic()
         while True:
             pods = self._pods.api.get(self._pods.path_of("pods"), labelSelector=selector)["items"]
-            problem = why_failed(pods[0] if pods else None, seconds=time.monotonic() - begun)
+            problem = why_failed(pods[0] if pods else None, seconds=time.monotonic() - started_at)
             if problem == "":
                 return
             if problem is None and time.monotonic() >= self._visit.until:
@@ -174,28 +180,31 @@ class FetchJob:
 
 
 def why_failed(pod: Document | None, *, seconds: float) -> str | None:
-    """Return what is wrong with the pod of a Job after so many seconds. Empty: it has fetched; None: wait."""
+    """Check the download pod after waiting for `seconds`.
+
+    Returns an error message if it failed, an empty string if it succeeded, or None if it is still in progress.
+    """
     if pod is None:
-        why = "the pod was deleted, or was rejected by a quota or policy (see `kubectl get events`)"
-        return why if seconds > _SECONDS_FOR_A_POD else None
+        problem = "the pod was deleted, or was rejected by a quota or policy (see `kubectl get events`)"
+        return problem if seconds > _SECONDS_FOR_A_POD else None
     status = pod.get("status", {})
     state = container_status(pod, _CONTAINER).get("state", {})
-    if ended := state.get("terminated"):
-        said = ended.get("message", "").strip().rpartition("\n")[2]
-        if ("etcd_dr" in said and "No module named" in said) or ended.get("reason") == "StartError":
+    if terminated := state.get("terminated"):
+        last_line = terminated.get("message", "").strip().rpartition("\n")[2]
+        if ("etcd_dr" in last_line and "No module named" in last_line) or terminated.get("reason") == "StartError":
             return (
                 "cannot download the snapshot because the image (control_plane.pods.image) does not contain etcd-dr "
-                f"{__version__} or later ({one_line(said)})"
+                f"{__version__} or later ({one_line(last_line)})"
             )
-        return f"the pod failed: {one_line(said) or ended.get('reason')}" if ended["exitCode"] else ""
+        return f"the pod failed: {one_line(last_line) or terminated.get('reason')}" if terminated["exitCode"] else ""
     if status.get("phase") == "Failed":
         return f"the pod failed: {status.get('message') or status.get('reason')}"
-    unscheduled = [each for each in status.get("conditions", ()) if each.get("reason") == "Unschedulable"]
+    unscheduled = [
+        condition for condition in status.get("conditions", ()) if condition.get("reason") == "Unschedulable"
+    ]
     waiting = next(iter(unscheduled), state.get("waiting", {}))
     if waiting.get("reason") not in _ON_ITS_WAY:
         return f"the pod cannot start: {waiting['reason']}: {one_line(waiting.get('message', ''))}"
-    return (
-        f"the pod did not start within {seconds:.0f} s"
-        if "running" not in state and seconds > _SECONDS_TO_START
-        else None
-    )
+    if "running" not in state and seconds > _SECONDS_TO_START:
+        return f"the pod did not start within {seconds:.0f} s"
+    return None

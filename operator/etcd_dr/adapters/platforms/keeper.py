@@ -1,11 +1,12 @@
-"""Runs scripts beside the claims of one member: in a keeper, a pod that mounts them where etcd does, and sleeps.
+"""Runs scripts in a temporary utility pod that mounts a member's PVCs at the same paths as etcd.
 
-- etcd's own image has no shell, and a member that is stopped has no container at all.
-- A keeper is made when the first script is run, and deleted with `close`. It runs as etcd's user and may run in a
-  namespace that enforces `restricted`. Its claims are read-only until a recovery needs to write.
-- It has none of the set's labels: no Service leads to it, and the set does not take it for one of its pods.
-- It never takes a volume away from a running etcd. For an inspection, its PVCs are read-only, so the kubelet changes
-  neither SELinux labels nor ownership. To write next to a running etcd, it uses the volume's SELinux level (selinux.py).
+A separate pod is needed because the etcd image has no shell and a stopped member has no container. The pod is created
+for the first script and deleted by `close`. It runs as etcd's user and supports the `restricted` Pod Security Standard.
+It has none of the StatefulSet's labels, so neither Services nor the StatefulSet select it.
+
+The pod must never lock a running etcd out of its volume. PVCs are read-only until a recovery needs to write, so the
+kubelet changes neither SELinux labels nor ownership. To write while etcd is running, the pod uses the volume's SELinux
+level (see `selinux`).
 """
 
 from __future__ import annotations
@@ -45,31 +46,34 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 KEEPER_OF = "etcd-dr.io/keeper-of"
-"""The label with the name of the set."""
+"""The label that identifies a utility pod's StatefulSet."""
 MEMBER = "etcd-dr.io/member"
-"""The label with the name of the member's pod."""
+"""The label that identifies the etcd pod whose PVCs a utility pod mounts."""
 LOOK_EVERY_SECONDS = 0.25
 _LIFE_SECONDS = 6 * 3600
 _DELETION_SECONDS = 15.0
-_UNSCHEDULED_SECONDS = {False: 15.0, True: 90.0}
-"""How long a keeper may find no node, by whether it is to write: then its volume may have to be made first."""
+_READ_ONLY_SCHEDULING_SECONDS = 15.0
+_WRITABLE_SCHEDULING_SECONDS = 90.0  # the volume may have to be provisioned first
+_DEFAULT_NON_ROOT_UID = 65532
 _HOPELESS = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "CreateContainerConfigError")
 _AS_THE_SET = ("nodeSelector", "tolerations", "imagePullSecrets", "priorityClassName", "runtimeClassName", "hostUsers")
 _CHECK_BYTES = 256 << 10
 _CHECK_SECONDS = 30.0
 _CHECK_TRANSPORT = """\
 for program in tar sha256sum dd stat find mv; do
-  command -v "$program" > /dev/null || { echo "$program is missing from the image (control_plane.pods.keeper_image)" >&2; exit 1; }
+  command -v "$program" > /dev/null || \
+{ echo "$program is missing from the image (control_plane.pods.keeper_image)" >&2; exit 1; }
 done
 sha256sum
 """
-# What etcd's own user makes is etcd's. The root of a volume belongs to root, and only root could give files to it.
+# Files created as etcd's user already have the right owner. Copying the owner of the volume's top directory would fail,
+# because only root can assign files to root.
 _OWN_FILES = 'if [ "$(id -u)" != 0 ]; then chown() { :; }; fi\n'
 
 
 @contextmanager
 def as_node_errors(node: str) -> Iterator[None]:
-    """Raise what the Kubernetes API says as the errors of a node."""
+    """Convert Kubernetes API errors to the corresponding NodeError subclasses."""
     try:
         yield
     except ApiDenied as error:
@@ -84,38 +88,42 @@ def as_node_errors(node: str) -> Iterator[None]:
         next_step = hint("Check whether the Kubernetes API is responding:", ShellCommand("kubectl get --raw /readyz"))
         raise NodeUnreachable(error.message, subject=node, next_step=next_step, context=error.context) from error
     except KubernetesError as error:
-        # The advice for a status of the API is about our own resources.
-        again = "Fix the problem that the API server reported, then run the same command again."
-        next_step = again if "status" in error.context else error.next_step
+        # The default hints for HTTP status errors apply only to etcd-dr's custom resources.
+        retry_hint = "Fix the problem that the API server reported, then run the same command again."
+        next_step = retry_hint if "status" in error.context else error.next_step
         raise NodeFault(error.message, subject=node, next_step=next_step, context=error.context) from error
 
 
 def why_not_running(pod: Document, container: str) -> str:
-    """Return what a pod waits for, in the words of the scheduler or the kubelet."""
+    """Return the reason why a pod is not running, as reported by the scheduler or the kubelet."""
     status = pod.get("status", {})
     state = container_status(pod, container).get("state", {})
-    unmet = [each for each in status.get("conditions") or () if each["status"] == "False"]
-    said = state.get("waiting") or state.get("terminated") or next(iter(unmet), status)
-    return ": ".join(filter(None, (said.get("reason"), said.get("message")))) or str(status.get("phase", "Pending"))
+    unmet = [condition for condition in status.get("conditions") or () if condition["status"] == "False"]
+    details = state.get("waiting") or state.get("terminated") or next(iter(unmet), status)
+    return ": ".join(filter(None, (details.get("reason"), details.get("message")))) or str(
+        status.get("phase", "Pending")
+    )
 
 
 def pod_beside_claims(
     statefulset: StatefulSet, report: StatefulSetReport, member: str, *, image: str, writes: bool, level: str = ""
 ) -> dict[str, Any]:
-    """Return the metadata and spec of a pod that sees a member's files as etcd does; its one container lacks a command.
+    """Return the metadata and spec of a pod that mounts a member's volumes at the same paths as etcd.
 
-    `level` is the pod's SELinux level. By default, the pod has the SELinux options of the member.
+    The caller must set the container's command. `level` overrides the SELinux level inherited from the member.
     """
-    # What admission has added to the member's pod counts too, such as the user on OpenShift.
-    own = report.pods.get(member) or statefulset.template
-    spec = own["spec"]
-    etcd = statefulset.container_in(own)
+    # Prefer the live pod, which includes changes by admission controllers, such as the user ID on OpenShift.
+    member_pod = report.pods.get(member) or statefulset.template
+    spec = member_pod["spec"]
+    etcd = statefulset.container_in(member_pod)
+
     volumes: list[Document] = [
         {"name": name, "persistentVolumeClaim": {"claimName": claim, "readOnly": not writes}}
         for name, claim in statefulset.claims_of(member).items()
     ]
     volumes += filter(None, map(_as_optional, statefulset.template["spec"].get("volumes") or ()))
-    volumes = list({volume["name"]: volume for volume in reversed(volumes)}.values())  # a claim goes first
+    # A PVC takes precedence over a template volume with the same name.
+    volumes = list({volume["name"]: volume for volume in reversed(volumes)}.values())
     environment = statefulset.command(member, report.values).environment
     mounts = [
         {
@@ -127,11 +135,16 @@ def pod_beside_claims(
         for mount in statefulset.container.get("volumeMounts") or ()
         if any(volume["name"] == mount["name"] for volume in volumes)
     ]
-    of_pod = {name: value for name, value in (spec.get("securityContext") or {}).items() if name != "sysctls"}
-    said = of_pod | (etcd.get("securityContext") or {})
-    seen = report.status(member).get("user", {}).get("linux", {}).get("uid")
-    user = said.get("runAsUser", seen if seen is not None else 65532 if said.get("runAsNonRoot") else 0)
-    security = {name: said[name] for name in ("runAsGroup", "seLinuxOptions") if name in said} | {
+
+    pod_security = {name: value for name, value in (spec.get("securityContext") or {}).items() if name != "sysctls"}
+    etcd_security = pod_security | (etcd.get("securityContext") or {})
+    default_user = report.status(member).get("user", {}).get("linux", {}).get("uid")
+    if default_user is None:
+        default_user = _DEFAULT_NON_ROOT_UID if etcd_security.get("runAsNonRoot") else 0
+    user = etcd_security.get("runAsUser", default_user)
+    container_security = {
+        name: etcd_security[name] for name in ("runAsGroup", "seLinuxOptions") if name in etcd_security
+    } | {
         "runAsUser": user,
         "runAsNonRoot": user != 0,
         "allowPrivilegeEscalation": False,
@@ -140,9 +153,10 @@ def pod_beside_claims(
         "capabilities": {"drop": ["ALL"], "add": [] if user else ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID"]},
     }
     if level:
-        # The container's options replace those of the pod, so both need the level.
-        of_pod["seLinuxOptions"] = {**(of_pod.get("seLinuxOptions") or {}), "level": level}
-        security["seLinuxOptions"] = {**(security.get("seLinuxOptions") or {}), "level": level}
+        # Container options override pod options, so both need the level.
+        pod_security["seLinuxOptions"] = {**(pod_security.get("seLinuxOptions") or {}), "level": level}
+        container_security["seLinuxOptions"] = {**(container_security.get("seLinuxOptions") or {}), "level": level}
+
     resources = {"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "512Mi"}}
     return {
         "metadata": {
@@ -152,7 +166,7 @@ def pod_beside_claims(
         "spec": {
             **{name: spec[name] for name in _AS_THE_SET if name in spec},
             "affinity": _affinity(statefulset, node=spec.get("nodeName")),
-            "securityContext": {**of_pod, "fsGroupChangePolicy": "OnRootMismatch"},
+            "securityContext": {**pod_security, "fsGroupChangePolicy": "OnRootMismatch"},
             "automountServiceAccountToken": False,
             "enableServiceLinks": False,
             "restartPolicy": "Never",
@@ -164,7 +178,7 @@ def pod_beside_claims(
                     "image": image,
                     "imagePullPolicy": "IfNotPresent",
                     "volumeMounts": mounts,
-                    "securityContext": security,
+                    "securityContext": container_security,
                     "resources": resources,
                 }
             ],
@@ -190,7 +204,7 @@ def _configured_level(statefulset: StatefulSet, report: StatefulSetReport, membe
 
 
 def _as_optional(volume: Document) -> Document | None:
-    """Return a volume of Secrets and ConfigMaps so that a pod starts without them; None for any other."""
+    """Return a copy of a Secret, ConfigMap or projected volume marked as optional, or None for other volume types."""
 
     def optional(source: Document) -> dict[str, Any]:
         return {kind: {**source[kind], "optional": True} for kind in ("secret", "configMap") if kind in source}
@@ -202,51 +216,64 @@ def _as_optional(volume: Document) -> Document | None:
 
 
 def _on_node(node: str) -> Document:
-    only = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}
-    return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [only]}}}
+    term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}
+    return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}
 
 
 def _affinity(statefulset: StatefulSet, *, node: str | None) -> Document:
-    """Return where a keeper may run: on the node of a member's pod, since ReadWriteOnce is about nodes.
+    """Return the affinity rules for a utility pod.
 
-    Else where the member may. A claim that is new gets its volume there, so keepers keep apart as members do.
+    If the member is scheduled, the pod must use the same node, because a ReadWriteOnce volume attaches to one node.
+    Otherwise, utility pods are spread like members, because a new volume is provisioned on the node that first uses it.
     """
-    required, preferred = (f"{how}DuringSchedulingIgnoredDuringExecution" for how in ("required", "preferred"))
     if node:
         return _on_node(node)
+
     spec = statefulset.template["spec"]
-    keepers = {"matchLabels": {KEEPER_OF: statefulset.name}}
+    utility_pods = {"matchLabels": {KEEPER_OF: statefulset.name}}
     affinity = spec.get("affinity") or {}
-    apart = affinity.get("podAntiAffinity") or {}
-    terms = list(apart.get(required) or ())
-    domains = ["kubernetes.io/hostname", *(each["topologyKey"] for each in spec.get("topologySpreadConstraints") or ())]
-    rather = [
-        {"weight": 100, "podAffinityTerm": {"topologyKey": domain, "labelSelector": others}}
-        for domain in dict.fromkeys(domains)
-        for others in (keepers, statefulset.spec["selector"])
-    ]
-    terms += [{"topologyKey": term["topologyKey"], "labelSelector": keepers} for term in terms]
+    anti_affinity = affinity.get("podAntiAffinity") or {}
+
+    required = list(anti_affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or ())
+    required += [{"topologyKey": term["topologyKey"], "labelSelector": utility_pods} for term in required]
+
+    preferred = list(anti_affinity.get("preferredDuringSchedulingIgnoredDuringExecution") or ())
+    spread_keys = [constraint["topologyKey"] for constraint in spec.get("topologySpreadConstraints") or ()]
+    for key in dict.fromkeys(["kubernetes.io/hostname", *spread_keys]):
+        preferred += [
+            {"weight": 100, "podAffinityTerm": {"topologyKey": key, "labelSelector": selector}}
+            for selector in (utility_pods, statefulset.spec["selector"])
+        ]
+
     return {
         "nodeAffinity": affinity.get("nodeAffinity"),
-        "podAntiAffinity": {required: terms, preferred: [*(apart.get(preferred) or ()), *rather]},
+        "podAntiAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": required,
+            "preferredDuringSchedulingIgnoredDuringExecution": preferred,
+        },
     }
 
 
 def delete_keepers(pods: StatefulSetApi, *, member: str = "") -> int:
-    """Delete the keepers of a set, or of one member, also those of commands that were killed; return how many are left."""
-    selector = f"{KEEPER_OF}={pods.name}{f',{MEMBER}={member}' if member else ''}"
-    found = pods.api.get(pods.path_of("pods"), labelSelector=selector)["items"]
-    for keeper in found:
-        if "deletionTimestamp" not in keeper["metadata"]:
+    """Delete the utility pods of a StatefulSet or of one member, including pods left by killed commands.
+
+    Returns the number of pods that still existed, including terminating pods.
+    """
+    selector = f"{KEEPER_OF}={pods.name}"
+    if member:
+        selector += f",{MEMBER}={member}"
+    utility_pods = pods.api.get(pods.path_of("pods"), labelSelector=selector)["items"]
+    for pod in utility_pods:
+        if "deletionTimestamp" not in pod["metadata"]:
             with suppress(ResourceMissing, ResourceConflict):
-                pods.api.delete(pods.path_of("pods", keeper["metadata"]["name"]))
-    return len(found)
+                pods.api.delete(pods.path_of("pods", pod["metadata"]["name"]))
+    return len(utility_pods)
 
 
 class KeeperShell:
-    """Implements Shell for the pod called `node`, from any thread.
+    """A thread-safe `Shell` that runs scripts in a utility pod for the etcd pod named `node`.
 
-    Set `writes` before a script that changes a volume. It stays set until `close`.
+    Set `needs_write_access` before running a script that modifies a volume. It stays set until `close`.
     """
 
     is_here = False
@@ -265,7 +292,8 @@ class KeeperShell:
         self._making = threading.Lock()
         self._keeper = ""
         self._made: dict[str, Any] = {}
-        self._can_write = self._runs = False
+        self._can_write = False
+        self._runs = False
 
     def run(
         self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
@@ -288,10 +316,8 @@ class KeeperShell:
     def check_transport(self, *, deadline: float, mounts_volumes: bool, with_port_forward: bool) -> None:
         """Verify that a utility pod starts, has the required programs, and receives streamed data intact.
 
-        `with_port_forward` also verifies that port-forwards are allowed.
-
-        If the member's volumes cannot be mounted now, set `mounts_volumes` to False to use a temporary pod without them.
-        Raises NodeError.
+        `with_port_forward` also verifies that port-forwards are allowed. If `mounts_volumes` is false, the check uses a
+        temporary pod without the member's volumes. Raises NodeError if a check fails.
         """
         if mounts_volumes:
             self._test_transport(deadline, with_port_forward=with_port_forward)
@@ -340,19 +366,19 @@ class KeeperShell:
         seconds = max(1.0, until - time.monotonic())
         with closing(stream), self._cancellation.on_cancel(stream.abort):
             try:
-                done = ExecSession(stream, until=until, write=write).run(command, feed)
+                result = ExecSession(stream, until=until, write=write).run(command, feed)
             except ExecInterrupted as error:
                 raise_if_cancelled(self._cancellation)
-                is_late = time.monotonic() >= until
+                timed_out = time.monotonic() >= until
                 message = (
                     f"no response within {seconds:.0f} s"
-                    if is_late
+                    if timed_out
                     else f"the connection to the utility pod was interrupted: {error}"
                 )
                 next_step = "Run the same command again. Nothing was deleted."
                 raise NodeUnreachable(message, subject=self.node, next_step=next_step) from error
         try:
-            return checked(done, node=self.node, doing="utility pod")
+            return checked(result, node=self.node, doing="utility pod")
         except NodeDenied as error:
             error.next_step = (
                 "Set runAsUser in the StatefulSet's pod template to the user that etcd runs as. On nodes that "
@@ -361,26 +387,30 @@ class KeeperShell:
             raise
 
     def _delete(self) -> None:
-        keeper = self._keeper
+        pod_name = self._keeper
         self._keeper = ""
-        if keeper:
-            with suppress(KubernetesError):  # it ends by itself, and the end of a recovery deletes what is left
-                self._pods.api.delete(self._pods.path_of("pods", keeper))
+        if pod_name:
+            # The pod exits eventually, and leftover pods are deleted when a recovery finishes.
+            with suppress(KubernetesError):
+                self._pods.api.delete(self._pods.path_of("pods", pod_name))
 
     def twin(self) -> dict[str, Any]:
-        """Return the template of a pod like the keeper that runs, for its node. It is no keeper: those keep apart."""
+        """Return a pod template with the same settings and node as the running utility pod.
+
+        The template omits `STATEFULSET_LABEL`, because anti-affinity rules keep pods with that label on separate nodes.
+        """
         node = self._pods.api.get(self._pods.path_of("pods", self._keeper))["spec"]["nodeName"]
-        said, spec = copy.deepcopy((self._made["metadata"], self._made["spec"]))
-        del said["labels"][KEEPER_OF]
-        metadata = {"labels": said["labels"], "annotations": said["annotations"]}
-        return {"metadata": metadata, "spec": spec | {"affinity": _on_node(node)}}
+        pod = copy.deepcopy(self._made)
+        del pod["metadata"]["labels"][KEEPER_OF]
+        metadata = {"labels": pod["metadata"]["labels"], "annotations": pod["metadata"]["annotations"]}
+        return {"metadata": metadata, "spec": pod["spec"] | {"affinity": _on_node(node)}}
 
     def _ready(self, until: float) -> str:
-        """Return the name of a keeper that runs."""
+        """Start the utility pod if necessary, and return its name."""
         with self._making:
             if self._keeper and not self._runs:
-                found = self._pods.find("pods", self._keeper) or {}
-                if found.get("status", {}).get("phase") not in ("Pending", "Running") or _is_deleted(found):
+                pod = self._pods.find("pods", self._keeper) or {}
+                if pod.get("status", {}).get("phase") not in ("Pending", "Running") or _is_deleted(pod):
                     self._delete()
             if not self._keeper or (self.writes and not self._can_write):
                 try:
@@ -410,7 +440,7 @@ class KeeperShell:
             create(writes=writes)
             return
         if writes and not report.pods.get(self.node, {}).get("spec", {}).get("nodeName"):
-            # etcd is stopped, so relabeling is harmless. The fetch Job, also that of an earlier run, shares this level.
+            # etcd is stopped, so relabeling is harmless. Download Jobs, even from earlier runs, use the same level.
             create(writes=True, preferred_level=stable_level(self.place))
             return
         create(writes=False)
@@ -445,15 +475,18 @@ class KeeperShell:
         preferred_level: str = "",
         until: float,
     ) -> None:
-        """Create the pod and wait until it runs. `preferred_level` applies if `level` is empty and admission allows it."""
+        """Create the pod and wait until it is running.
+
+        `preferred_level` is used as the SELinux level if `level` is empty and admission control allows it.
+        """
         self._delete_and_wait(until)
         pod = pod_beside_claims(
             statefulset, report, self.node, image=self._image, writes=writes, level=level or preferred_level
         )
         if not self._mounts_volumes:
             _remove_volumes(pod, statefulset)
-        sleeps = f"trap 'exit 0' TERM; sleep {_LIFE_SECONDS} & wait"
-        pod["spec"]["containers"][0]["command"] = ["sh", "-c", sleeps]
+        sleep_script = f"trap 'exit 0' TERM; sleep {_LIFE_SECONDS} & wait"
+        pod["spec"]["containers"][0]["command"] = ["sh", "-c", sleep_script]
         self._keeper = f"etcd-dr-{self.node[-46:]}-{secrets.token_hex(3)}"
         pod["metadata"] |= {"name": self._keeper, "ownerReferences": [statefulset.as_owner]}
         self._made = pod
@@ -464,13 +497,16 @@ class KeeperShell:
         except (ApiDenied, ResourceInvalid):
             if level or not preferred_level:
                 raise
-            # OpenShift rejects any level but that of the namespace, which it assigns to all pods itself.
+            # OpenShift only permits the namespace's level, which it assigns to all pods automatically.
             self._create(statefulset, report, writes=writes, until=until)
             return
         self._await_running(until)
 
     def _delete_and_wait(self, until: float) -> None:
-        """Delete the pod and wait until it is gone. Some drivers cannot mount a volume read-only and writable at once."""
+        """Delete the pod and wait until it is gone.
+
+        Some storage drivers cannot mount a volume read-only and writable at the same time.
+        """
         previous = self._keeper
         self._delete()
         until = min(until, time.monotonic() + _DELETION_SECONDS)
@@ -479,36 +515,39 @@ class KeeperShell:
             time.sleep(LOOK_EVERY_SECONDS)
 
     def _await_running(self, until: float) -> None:
-        begun = time.monotonic()
+        started_at = time.monotonic()
         while True:
             pod = self._pods.api.get(self._pods.path_of("pods", self._keeper))
             phase = pod["status"].get("phase")
-            why = why_not_running(pod, "keeper")
+            reason = why_not_running(pod, "keeper")
             if phase == "Running":
                 self._runs = True
                 return
             now = time.monotonic()
-            has_no_node = why.startswith("Unschedulable") and now - begun > _UNSCHEDULED_SECONDS[self._can_write]
-            if phase != "Pending" or has_no_node or why.startswith(_HOPELESS) or now + 1 > until:
-                raise self._not_started(why)
+            scheduling_timeout = _WRITABLE_SCHEDULING_SECONDS if self._can_write else _READ_ONLY_SCHEDULING_SECONDS
+            has_no_node = reason.startswith("Unschedulable") and now - started_at > scheduling_timeout
+            if phase != "Pending" or has_no_node or reason.startswith(_HOPELESS) or now + 1 > until:
+                raise self._not_started(reason)
             raise_if_cancelled(self._cancellation)
             time.sleep(LOOK_EVERY_SECONDS)
 
-    def _not_started(self, why: str) -> NodeError:
+    def _not_started(self, reason: str) -> NodeError:
         next_step = hint(
             "Check the events of the utility pod:",
             ShellCommand(
                 f"kubectl -n {self._pods.namespace} get events --field-selector involvedObject.name={self._keeper}"
             ),
         )
-        if "Image" in why or why.startswith("StartError"):
+        if "Image" in reason or reason.startswith("StartError"):
             next_step = hint(
                 "Set the utility pod's image (control_plane.pods.keeper_image) to an image that the cluster can "
                 "pull. The image must contain sh, coreutils and tar.",
                 next_step,
             )
         return NodeUnreachable(
-            f"the utility pod that mounts the member's PVC did not start: {why}", subject=self.node, next_step=next_step
+            f"the utility pod that mounts the member's PVC did not start: {reason}",
+            subject=self.node,
+            next_step=next_step,
         )
 
 

@@ -1,13 +1,14 @@
-"""etcd as a plain process of this machine, described by `node.json` in the node's directory.
+"""Controls etcd as a local process, configured by a `node.json` file in the node's directory.
 
     {"etcd": ["/usr/bin/etcd", "--name=m1", ...], "environment": {}, "log": "/.../m1.log",
      "writers": [{"name": "kube-apiserver", "command": ["/usr/bin/…", ...]}]}
 
-- etcd is known by the data directory or the --config-file on its command line, a writer by its whole command line,
-  which must be its own.
-- What was started sees the environment of `node.json`, PATH, HOME and TMPDIR. It outlives the command, unless a starter
-  was given that binds it to the caller (the demo's does).
-- `etcd-dr-<recovery id>.json` beside `node.json` notes what ran before; `joining.json`, that etcd is started to join.
+- The etcd process is identified by its data directory or --config-file argument. A writer (a client of etcd) is
+  identified by its full command line, which must be unique.
+- Processes receive only PATH, HOME, TMPDIR and the environment in `node.json`. They outlive the command unless a custom
+  `Starter` ties them to the caller, as the demo does.
+- In the same directory, `etcd-dr-<recovery id>.json` records which processes were running before the recovery, and
+  `joining.json` records the cluster that etcd must join.
 """
 
 from __future__ import annotations
@@ -37,13 +38,13 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 ProgramFile = tuple[str, int, int, int]
-"""What changes when a program is replaced: its path, inode, size and time."""
+"""The path, inode, size and modification time of an executable, used to detect that it was replaced."""
 Starter = Callable[[Sequence[str], Path, Mapping[str, str]], subprocess.Popen[bytes]]
-"""Starts a program with its whole environment; what it prints is appended to the log."""
+"""A callable that starts a command with exactly the given environment and appends its output to a log file."""
 
 _LOOK_EVERY_SECONDS = 0.05
 _TEXT_BYTES = 1 << 16
-# Nothing else is inherited: neither credentials for the store, nor ETCD_… variables, which etcd would take for its own.
+# Other variables could leak store credentials or, in the case of ETCD_* variables, change etcd's configuration.
 _INHERITED = ("PATH", "HOME", "TMPDIR")
 
 
@@ -56,9 +57,9 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
 def open_local(
     root: Path, *, cancellation: Cancellation, names: Sequence[str] = (), start: Starter = start_detached
 ) -> NodeGroup:
-    """Return the nodes below `root`: those named, else every directory with a `node.json`, in order of name.
+    """Return the named nodes under `root`, or by default all directories with a `node.json`, sorted by name.
 
-    `start` starts etcd and the writers; without one they outlive the caller.
+    `start` launches etcd and its clients. By default, these processes outlive the caller.
     """
     nodes = []
     for name in names or sorted(path.parent.name for path in root.glob("*/node.json")):
@@ -70,14 +71,14 @@ def open_local(
 def local_node(
     directory: Path, *, shell: Shell, cancellation: Cancellation, start: Starter = start_detached
 ) -> ShellNode:
-    """Return the node of one directory."""
+    """Return the node described by the `node.json` file in `directory`."""
     versions: dict[ProgramFile, str] = {}
-    return ShellNode(shell, lambda visit: LocalProcessService(visit, directory, cancellation, start, versions))
+    return ShellNode(shell, lambda session: LocalProcessService(session, directory, cancellation, start, versions))
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFile:
-    """What `node.json` says. `path` is where it is, `text` its text; `read_config` returns what READ_CONFIG prints."""
+    """A parsed `node.json` file. `read_config` runs the `READ_CONFIG` script for a path and returns its output."""
 
     etcd: tuple[str, ...]
     log: Path
@@ -89,18 +90,20 @@ class NodeFile:
 
     @classmethod
     def read(cls, path: Path, *, read_config: Callable[[str], bytes]) -> NodeFile:
-        """Raises ConfigError where it cannot be read or is not one."""
+        """Parse the file at `path`. Raises ConfigError if it is unreadable or invalid."""
         try:
             text = path.read_text()
-            found = json.loads(text)
+            document = json.loads(text)
             return cls(
-                etcd=tuple(map(str, found["etcd"])),
-                log=Path(found["log"]),
+                etcd=tuple(map(str, document["etcd"])),
+                log=Path(document["log"]),
                 path=path,
                 text=text,
                 read_config=read_config,
-                environment={str(name): str(value) for name, value in found.get("environment", {}).items()},
-                writers={str(each["name"]): tuple(map(str, each["command"])) for each in found.get("writers", [])},
+                environment={str(name): str(value) for name, value in document.get("environment", {}).items()},
+                writers={
+                    str(writer["name"]): tuple(map(str, writer["command"])) for writer in document.get("writers", [])
+                },
             )
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise ConfigError(
@@ -110,7 +113,7 @@ class NodeFile:
             ) from error
 
     def settings(self) -> tuple[EtcdSettings, dict[str, str]]:
-        """Return what etcd is started with, and the texts that this is set in, by path."""
+        """Return etcd's settings and the contents of the files that define them, keyed by path."""
         program = _read(self.etcd[0]) or b""
         settings = EtcdSettings(
             self.etcd[1:],
@@ -125,12 +128,12 @@ class NodeFile:
         return settings, files
 
     def launch(self) -> Launch | None:
-        """Return how etcd is started; None where not even its data directory is known."""
+        """Return etcd's startup configuration, or None if its data directory is unknown."""
         settings, files = self.settings()
         return settings.launch(files=files) if settings.knows_data_dir else None
 
     def writer_log(self, name: str) -> Path:
-        """Return where a writer's log is once it was started from here."""
+        """Return the log path for a client process that etcd-dr started."""
         return self.log.with_name(f"{self.log.stem}-{name}.log")
 
     def matches_etcd(self) -> Matches:
@@ -138,7 +141,7 @@ class NodeFile:
 
 
 class LocalProcessService(EtcdService):
-    """One node directory. `versions` are what programs said of themselves before."""
+    """Controls the local processes of one node. `versions` caches etcd versions across sessions."""
 
     def __init__(
         self,
@@ -155,15 +158,15 @@ class LocalProcessService(EtcdService):
         self._versions = versions
 
     def read(self, probe: Probe) -> NodeReport:
-        _, seen = probe.begin("")
+        _, report = probe.begin("")
         try:
             node = self._node()
         except ConfigError as error:
             if not probe.is_for_doctor:
                 raise
-            return replace(seen, why_unknown=str(error))
-        seen = replace(
-            seen,
+            return replace(report, why_unknown=str(error))
+        report = replace(
+            report,
             is_running=_runs(node.matches_etcd()),
             settings_file=str(node.path),
             log_file=str(node.log),
@@ -172,8 +175,8 @@ class LocalProcessService(EtcdService):
         )
         settings, _ = node.settings()
         if not settings.hidden:
-            seen = replace(seen, etcd_version=self._version(node.etcd[0], probe))
-        return probe.with_data(with_setup(seen, settings, node.launch()), self.look_at_data)
+            report = replace(report, etcd_version=self._version(node.etcd[0], probe))
+        return probe.with_data(with_setup(report, settings, node.launch()), self.look_at_data)
 
     def runs(self) -> bool | None:
         return _runs(self._node().matches_etcd())
@@ -184,10 +187,10 @@ class LocalProcessService(EtcdService):
     def fence_writers(self) -> tuple[str, ...]:
         node = self._node()
         running = [name for name, command in node.writers.items() if _runs(_exactly(command))]
-        ran = self._note("writers", running)
+        previously_running = self._note("writers", running)
         for name, command in node.writers.items():
             self._end(_exactly(command), called=name)
-        return tuple(ran)
+        return tuple(previously_running)
 
     def lift_fence(self) -> tuple[str, ...]:
         node = self._node()
@@ -207,11 +210,11 @@ class LocalProcessService(EtcdService):
 
     def stop(self) -> bool:
         matches = self._node().matches_etcd()
-        runs = _runs(matches)
-        ran = self._note("etcd_ran", runs)
-        if runs:
+        is_running = _runs(matches)
+        was_running = self._note("etcd_ran", is_running)
+        if is_running:
             self._end(matches, called="etcd")
-        return bool(ran)
+        return bool(was_running)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
         node = self._node()
@@ -227,11 +230,11 @@ class LocalProcessService(EtcdService):
             _write_json(self._joining, {"recovery_id": self.visit.recovery_id, "members": members})
         command = list(node.etcd)
         environment = dict(node.environment)
-        joining = _read_json(self._joining)
-        if joining:
-            how = settings.joining(joining["members"])
-            command += how.flags
-            environment |= how.environment
+        join_state = _read_json(self._joining)
+        if join_state:
+            join_settings = settings.joining(join_state["members"])
+            command += join_settings.flags
+            environment |= join_settings.environment
         self._begin(command, node.log, environment, is_there=matches)
 
     def restore_launch(self) -> None:
@@ -250,12 +253,12 @@ class LocalProcessService(EtcdService):
         return self._directory / f"etcd-dr-{self.visit.recovery_id}.json"
 
     def _note(self, name: str, value: Any) -> Any:
-        """Note what was found the first time, and return what was noted then."""
-        known = _read_json(self._notes)
-        if name not in known:
-            known[name] = value
-            _write_json(self._notes, known)
-        return known[name]
+        """Store `value` unless this recovery already recorded `name`, and return the stored value."""
+        state = _read_json(self._notes)
+        if name not in state:
+            state[name] = value
+            _write_json(self._notes, state)
+        return state[name]
 
     def _end(self, matches: Matches, *, called: str) -> None:
         while (process := find_process(matches)) is not None:
@@ -286,14 +289,14 @@ class LocalProcessService(EtcdService):
             time.sleep(_LOOK_EVERY_SECONDS)
 
     def _version(self, program: str, probe: Probe) -> str | None:
-        """Ask the program once for as long as its file is the same: every look at the node wants to know."""
-        file = _file_of(program)
-        if file is None or file not in self._versions:
+        """Return the program's version, cached until the executable changes because every inspection needs it."""
+        fingerprint = _file_of(program)
+        if fingerprint is None or fingerprint not in self._versions:
             version = printed_version(probe.output(PRINT_VERSION, program))
-            if version is None or file is None:
+            if version is None or fingerprint is None:
                 return version
-            self._versions[file] = version
-        return self._versions[file]
+            self._versions[fingerprint] = version
+        return self._versions[fingerprint]
 
 
 def _read(path: str) -> bytes | None:
@@ -313,23 +316,23 @@ def _runs(matches: Matches) -> bool:
 
 
 def _exactly(command: Sequence[str]) -> Matches:
-    return lambda found: tuple(found) == tuple(command)
+    return lambda command_line: tuple(command_line) == tuple(command)
 
 
 def _file_of(program: str) -> ProgramFile | None:
-    """Return None for a program that is looked for in PATH."""
+    """Return the executable's fingerprint, or None if its path is relative or inaccessible."""
     path = Path(program)
     try:
-        facts = path.stat() if path.is_absolute() else None
+        stat = path.stat() if path.is_absolute() else None
     except OSError:
         return None
-    return (program, facts.st_ino, facts.st_size, facts.st_mtime_ns) if facts is not None else None
+    return (program, stat.st_ino, stat.st_size, stat.st_mtime_ns) if stat is not None else None
 
 
 def _read_json(path: Path) -> dict[str, Any]:
     with contextlib.suppress(FileNotFoundError, ValueError):
-        found = json.loads(path.read_bytes())
-        return found if isinstance(found, dict) else {}
+        document = json.loads(path.read_bytes())
+        return document if isinstance(document, dict) else {}
     return {}
 
 

@@ -1,9 +1,7 @@
-"""A static pod's manifest: what it starts, where its data lies on the host, and a copy that joins a cluster.
+"""Parses static pod manifests and creates modified copies that make etcd join a cluster.
 
-- etcd sees the container's paths, and the host's follow from the hostPath volumes (kubeadm mounts /var/lib/etcd under
-  its own name).
-- The original is never edited: `joining` returns a copy.
-- Nothing is guessed: what cannot be understood is ManifestUnreadable, with the reason.
+Container paths are translated to host paths through the pod's hostPath volumes. (kubeadm mounts /var/lib/etcd at the
+same path.) A manifest that cannot be interpreted with certainty raises ManifestUnreadable.
 """
 
 from __future__ import annotations
@@ -28,8 +26,10 @@ _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)")
 
 
 class ManifestUnreadable(ValueError):
-    """It is not the manifest of a pod that runs etcd; the text says why. `config_fault`: its
-    --config-file tells nothing."""
+    """Raised if a pod manifest is invalid or does not run etcd in a supported way.
+
+    `config_fault` is set if the cause is an unusable --config-file.
+    """
 
     def __init__(self, why: str, *, config_fault: ConfigFault | None = None) -> None:
         super().__init__(why)
@@ -38,7 +38,10 @@ class ManifestUnreadable(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class EtcdManifest:
-    """`signature` is the flag that its process is known by, with the container's own names for files."""
+    """The etcd configuration in a static pod manifest.
+
+    `signature` is the `NAME=VALUE` flag that identifies the etcd process. It uses container paths.
+    """
 
     launch: Launch
     signature: str
@@ -48,10 +51,10 @@ class EtcdManifest:
 
 
 def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], bytes] = lambda _: b"") -> EtcdManifest:
-    """Return what a manifest starts; `path` is where it lies. `read_config` returns what READ_CONFIG
-    prints of a host's file.
+    """Parse the etcd pod manifest that was read from `path`.
 
-    Raises ManifestUnreadable.
+    `read_config` runs the `READ_CONFIG` script for a host path and returns its output. Raises ManifestUnreadable if the
+    manifest cannot be interpreted.
     """
     pod = _load(text)
     container = _etcd_container(pod)
@@ -59,19 +62,19 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
     settings = EtcdSettings(command[1:], _environment(container))
     files = {path: text.decode(errors="replace")}
     if settings.config_file:
-        there = _on_host(pod, container, settings.config_file)
-        config = ConfigFile.told(there, read_config(there))
+        config_path = _on_host(pod, container, settings.config_file)
+        config = ConfigFile.told(config_path, read_config(config_path))
         settings = replace(settings, config=config)
-        files[there] = config.text
+        files[config_path] = config.text
     if not settings.knows_data_dir:
         raise ManifestUnreadable(
             f"cannot determine the data directory: {settings.why_unknown}", config_fault=settings.config_fault
         )
-    inside = settings.launch()
-    found = _VERSION.search(str(container.get("image", "")))
+    container_launch = settings.launch()
+    version_match = _VERSION.search(str(container.get("image", "")))
     launch = settings.launch(
-        data_dir=_on_host(pod, container, inside.data_dir),
-        wal_dir=_on_host(pod, container, inside.wal_dir) if inside.wal_dir else None,
+        data_dir=_on_host(pod, container, container_launch.data_dir),
+        wal_dir=_on_host(pod, container, container_launch.wal_dir) if container_launch.wal_dir else None,
         files=files,
     )
     return EtcdManifest(
@@ -79,7 +82,7 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
         signature=settings.signature,
         program=PurePosixPath(command[0]).name,
         container=str(container.get("name", "etcd")),
-        version=found[1] if found else None,
+        version=version_match[1] if version_match else None,
     )
 
 
@@ -90,31 +93,31 @@ def host_path(text: bytes, path: str) -> str:
 
 
 def joining(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
-    """Return a copy of the manifest with which etcd joins these members. Raises ManifestUnreadable."""
+    """Return a copy of the manifest that makes etcd join `members`. Raises ManifestUnreadable if that is impossible."""
     pod = deepcopy(_load(text))
     container = _etcd_container(pod)
     settings = EtcdSettings(_command(container)[1:], _environment(container))
     if settings.problem:
         raise ManifestUnreadable(settings.problem)
-    how = settings.joining(members)
-    # Arguments follow the command, so flags added to them are the last ones (Kubernetes, container command and args).
-    where = "args" if container.get("args") else "command"
-    container[where] = [*container[where], *how.flags]
+    join_settings = settings.joining(members)
+    # The new flags must come last to take precedence, and Kubernetes appends `args` to `command`.
+    field = "args" if container.get("args") else "command"
+    container[field] = [*container[field], *join_settings.flags]
     for entry in container.get("env") or []:
-        if entry.get("name") in how.environment:
-            entry["value"] = how.environment[entry["name"]]
+        if entry.get("name") in join_settings.environment:
+            entry["value"] = join_settings.environment[entry["name"]]
     return yaml_text(pod).encode()
 
 
 def program_of(text: bytes) -> tuple[str, str]:
-    """Return the name of the first container of a pod and of the program that it runs. Raises ManifestUnreadable."""
+    """Return the name and program of the pod's first container. Raises ManifestUnreadable if they are unknown."""
     pod = _load(text)
     container = _containers(pod)[0]
     return str(container.get("name", "")), PurePosixPath(_command(container)[0]).name
 
 
 def describe_pod(file: str, text: bytes) -> PodManifest:
-    """Return what the first container of any pod runs, or why that cannot be read."""
+    """Summarize the first container of a pod manifest. Parse errors are reported in the result's `problem` field."""
     try:
         pod = _load(text)
         container = _containers(pod)[0]
@@ -133,7 +136,10 @@ def describe_pod(file: str, text: bytes) -> PodManifest:
 
 @lru_cache(maxsize=64)
 def _load(text: bytes) -> dict[str, Any]:
-    """Return the pod, which callers share and must not change. Parsing takes as long as fetching it from its node."""
+    """Parse a pod manifest. Callers must not modify the result.
+
+    Results are cached, because parsing takes as long as fetching the manifest from the node.
+    """
     try:
         pod = yaml.safe_load(text)
     except (yaml.YAMLError, UnicodeDecodeError) as error:
@@ -145,10 +151,14 @@ def _load(text: bytes) -> dict[str, Any]:
 
 def _containers(pod: dict[str, Any]) -> list[dict[str, Any]]:
     spec = pod.get("spec")
-    found = spec.get("containers") if isinstance(spec, dict) else None
-    if not isinstance(found, list) or not all(isinstance(each, dict) for each in found) or not found:
+    containers = spec.get("containers") if isinstance(spec, dict) else None
+    if (
+        not isinstance(containers, list)
+        or not all(isinstance(container, dict) for container in containers)
+        or not containers
+    ):
         raise ManifestUnreadable("the pod manifest has no containers")
-    return found
+    return containers
 
 
 def _etcd_container(pod: dict[str, Any]) -> dict[str, Any]:
@@ -182,21 +192,21 @@ def _environment(container: dict[str, Any]) -> dict[str, str]:
 
 
 def _on_host(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:
-    """Return the host's name of a path in the container; the longest mount that holds it counts."""
+    """Translate a container path to a host path, using the most specific mount that contains it."""
     volumes = {
-        each.get("name"): each.get("hostPath", {}).get("path")
-        for each in pod["spec"].get("volumes") or []
-        if isinstance(each, dict)
+        volume.get("name"): volume.get("hostPath", {}).get("path")
+        for volume in pod["spec"].get("volumes") or []
+        if isinstance(volume, dict)
     }
     mounts = [
         (PurePosixPath(str(mount["mountPath"])), volumes.get(mount.get("name")), str(mount.get("subPath") or ""))
         for mount in container.get("volumeMounts") or []
         if isinstance(mount, dict) and "mountPath" in mount
     ]
-    inside = PurePosixPath(path)
-    for at, source, below in sorted(mounts, key=lambda mount: len(mount[0].parts), reverse=True):
-        if inside.is_relative_to(at):
+    container_path = PurePosixPath(path)
+    for mount_path, source, sub_path in sorted(mounts, key=lambda mount: len(mount[0].parts), reverse=True):
+        if container_path.is_relative_to(mount_path):
             if source is None:
                 raise ManifestUnreadable(f"the pod manifest stores {path} on a volume that is not a hostPath volume")
-            return str(PurePosixPath(source) / below / inside.relative_to(at))
+            return str(PurePosixPath(source) / sub_path / container_path.relative_to(mount_path))
     raise ManifestUnreadable(f"{path} is not on a volume, so it is in the container's ephemeral file system")

@@ -1,13 +1,13 @@
-"""The files of a member on a node, over its shell, and what its next start will go by.
+"""Reads the on-disk state that a member will load at its next start.
 
-Nothing is changed and no lock is taken, whether the member runs or not. Read are:
+The member may be running, and its files are neither modified nor locked. Three sources are read:
 
-1. The small buckets of its database, page by page. bbolt writes no page again that the newest meta leads to, so they
-   are of one moment where that meta is still the newest afterwards. Where etcd commits all the time, two looks that say
-   the same count as well: these buckets change a few times a year.
-2. The newest raft snapshot that can be read, as etcd itself takes it.
-3. The log behind that, and of it only files that hold the mark of a v2 request: of most members none,
-   out of hundreds of megabytes.
+1. The database's metadata buckets, page by page. bbolt never overwrites a page that the latest meta page references, so
+   a read is consistent if that meta page is still the latest afterward. If etcd commits continuously, two identical
+   reads are also accepted, because these buckets change only a few times a year.
+2. The newest readable raft snapshot, which is the snapshot that etcd would load.
+3. The WAL after that snapshot. Only files that contain a v2 request marker are transferred, which usually avoids
+   reading hundreds of megabytes.
 """
 
 from __future__ import annotations
@@ -43,22 +43,26 @@ from etcd_dr.ports.control_plane import MemberFiles
 
 _LARGEST_SNAPSHOT_BYTES = 32 << 20
 _LARGEST_REQUEST_BYTES = 256 << 10
-"""More than requests of the v2 API have; a larger one is found as well, with all of its file."""
+"""The expected maximum size of a v2 request. If a request is larger, its entire WAL file is read."""
 _MOST_REQUESTS = 5
 _MOST_LOOKS = 12
 T = TypeVar("T")
 _BLOCK_BYTES = 1024
 _PIECE_BLOCKS = (16, 240, 1024)
-"""A log file is read in pieces of so many blocks of 64 KiB, the last number again and again: most of
-the newest one may be empty."""
-# $1 the directory of raft snapshots, $2 that of the log. Prints `snap NAME` and `wal NAME`.
+"""The sizes of successive WAL reads, in 64 KiB blocks. The last size repeats.
+
+Reads start small because the newest file may be mostly empty.
+"""
+# Prints `snap NAME` for each raft snapshot and `wal NAME` for each WAL file. Arguments: SNAP_DIR WAL_DIR.
 _LIST = """\
 ls -- "$1" "$2" > /dev/null
 for file in "$1"/*.snap; do if [ -f "$file" ]; then printf 'snap %s\\n' "${file##*/}"; fi; done
 for file in "$2"/*.wal; do if [ -f "$file" ]; then printf 'wal %s\\n' "${file##*/}"; fi; done
 """
-# $1 the marks, one in each line; then files. Prints each that has any, behind the offset of its last one where this grep can tell that.
-# A line ends with a zero byte: the rest of a log that was not written yet would be one line of 64 MB otherwise.
+# Prints `OFFSET FILE` for the last marker in each matching file. The offset is empty if grep cannot report it.
+# Arguments: MARKERS (one per line) FILE...
+#
+# Without `-z`, grep would treat the zero-filled remainder of a WAL file as a single 64 MB line.
 _FIND = """\
 marks=$1
 shift
@@ -69,12 +73,13 @@ printf '%s' "${found:+$found
   printf '%s %s\\n' "${last%%:*}" "$file"
 done
 """
-# $1 a file, $2 the first block of a page, $3 how many blocks it has, $4 how many its head has. The head itself is printed once.
+# Prints a database page, followed by the file header unless the page is at offset 0.
+# Arguments: FILE FIRST_BLOCK BLOCK_COUNT HEADER_BLOCK_COUNT.
 _READ_PAGE = """\
 dd if="$1" bs=1024 skip="$2" count="$3" 2>/dev/null
 if [ "$2" != 0 ]; then dd if="$1" bs=1024 count="$4" 2>/dev/null; fi
 """
-# $1 a file, $2 the first block of a piece, $3 how many blocks it has.
+# Arguments: FILE FIRST_BLOCK BLOCK_COUNT.
 _READ_PIECE = f"""\
 if [ ! -e "$1" ]; then exit {scripts.IS_ABSENT}; fi
 dd if="$1" bs=65536 skip="$2" count="$3" 2>/dev/null
@@ -82,44 +87,45 @@ dd if="$1" bs=65536 skip="$2" count="$3" 2>/dev/null
 
 
 def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log: bool = True) -> MemberRecords:
-    """Return what a member's files say. What could not be read is in the answer with its reason.
+    """Read a member's database metadata, raft snapshot and v2 requests.
 
-    `member_id` None: the log tells whose files they are. Raises Cancelled.
+    If `member_id` is None, it is read from the WAL. Read errors are recorded in the result, but Cancelled propagates.
     """
-    unread: dict[str, str] = {}
+    errors: dict[str, str] = {}
     if member_id is None and files.logs:
         head = partial(files.read, min(files.logs), limit_bytes=HEAD_BYTES)
         member_id = _tried(lambda: read_wal_identity(head()).member_id, LOG, {})
-    database = _tried(files.database, DATABASE, unread)
-    snapshot = _tried(lambda: _newest_snapshot(files), RAFT_SNAPSHOT, unread)
+    database = _tried(files.database, DATABASE, errors)
+    snapshot = _tried(lambda: _newest_snapshot(files), RAFT_SNAPSHOT, errors)
     requests: tuple[V2Request, ...] | None = None
     if not reads_log:
-        unread[LOG] = "the WAL was not read (not required for this check)"
+        errors[LOG] = "the WAL was not read (not required for this check)"
     elif not files.logs:
-        unread[LOG] = "no WAL files were found in the expected location"
-    elif RAFT_SNAPSHOT in unread:
-        unread[LOG] = "cannot read the WAL because the raft snapshot is unreadable"
+        errors[LOG] = "no WAL files were found in the expected location"
+    elif RAFT_SNAPSHOT in errors:
+        errors[LOG] = "cannot read the WAL because the raft snapshot is unreadable"
     else:
-        requests = _tried(lambda: _requests(files, behind=snapshot.index if snapshot else 0), LOG, unread)
-    return MemberRecords(member_id, database, snapshot, requests or (), unread)
+        requests = _tried(lambda: _requests(files, behind=snapshot.index if snapshot else 0), LOG, errors)
+    return MemberRecords(member_id, database, snapshot, requests or (), errors)
 
 
-def _tried(read: Callable[[], T], place: str, unread: dict[str, str]) -> T | None:
+def _tried(read: Callable[[], T], source: str, errors: dict[str, str]) -> T | None:
     try:
         return read()
     except Cancelled:
         raise
     except EtcdDrError as error:
-        unread[place] = error.message
+        errors[source] = error.message
     except (PeekFailed, SnapshotUnreadable, WalUnreadable) as error:
-        unread[place] = str(error)
+        errors[source] = str(error)
     return None
 
 
 def _newest_snapshot(files: MemberFiles) -> RaftSnapshot | None:
-    """Return the newest that can be read, as etcd does (snap/snapshotter.go, loadMatching); None: there is none yet.
+    """Return the newest readable raft snapshot, or None if there are no snapshots.
 
-    Raises SnapshotUnreadable where none of several can.
+    This matches etcd's behavior (snap/snapshotter.go, loadMatching). Raises SnapshotUnreadable if all snapshots are
+    unreadable.
     """
     failure: SnapshotUnreadable | None = None
     for name in sorted(filter(SNAPSHOT_NAME.fullmatch, files.snapshots), reverse=True):
@@ -133,77 +139,83 @@ def _newest_snapshot(files: MemberFiles) -> RaftSnapshot | None:
 
 
 def _requests(files: MemberFiles, *, behind: int) -> tuple[V2Request, ...]:
-    """Return some of the v2 requests, the newest files first: one that etcd did not make itself is enough.
+    """Return a sample of the v2 requests in the WAL, with user writes before `QGET` health probes.
 
-    What a user wrote comes first, then health probes: `QGET`.
+    Files are searched from newest to oldest, until one contains a request that etcd did not generate itself.
     """
-    found: list[V2Request] = []
-    marked = files.with_marks(files_behind(files.logs, behind))
-    for name, last_mark in reversed(list(marked.items())):
-        found = [*_requests_up_to(last_mark, files, name, behind=behind), *found]
-        if not all(request.is_own for request in found):
+    requests: list[V2Request] = []
+    marker_offsets = files.with_marks(files_behind(files.logs, behind))
+    for name, last_marker_offset in reversed(list(marker_offsets.items())):
+        requests = [*_requests_up_to(last_marker_offset, files, name, behind=behind), *requests]
+        if not all(request.is_own for request in requests):
             break
-    return tuple(sorted(found, key=lambda request: (request.is_own, request.method == "QGET"))[:_MOST_REQUESTS])
+    return tuple(sorted(requests, key=lambda request: (request.is_own, request.method == "QGET"))[:_MOST_REQUESTS])
 
 
-def _requests_up_to(last_mark: int | None, files: MemberFiles, name: str, *, behind: int) -> Iterator[V2Request]:
-    """Return the v2 requests of a file, of which no more is read than has any: etcd 3.5 makes one at
-    each start, and 60 MB may follow."""
-    if last_mark is not None:
-        raw = files.read(name, limit_bytes=last_mark + _LARGEST_REQUEST_BYTES)
+def _requests_up_to(
+    last_marker_offset: int | None, files: MemberFiles, name: str, *, behind: int
+) -> Iterator[V2Request]:
+    """Return the v2 requests in a WAL file, reading only slightly past the last marker if possible.
+
+    etcd 3.5 writes one v2 request at each start, which may be followed by 60 MB of other entries.
+    """
+    if last_marker_offset is not None:
+        raw = files.read(name, limit_bytes=last_marker_offset + _LARGEST_REQUEST_BYTES)
         log = read_log_file(raw)
-        if max((end for _, _, end in log.entries), default=0) > last_mark:
+        if max((end for _, _, end in log.entries), default=0) > last_marker_offset:
             return v2_requests(raw, log, behind=behind)
     raw = files.read(name)
     return v2_requests(raw, read_log_file(raw), behind=behind)
 
 
 def peek_beside(read_at: ReadAt) -> DatabasePeek:
-    """Return what the small buckets of a database say that etcd may be writing to. Raises PeekFailed."""
-    earlier: DatabasePeek | None = None
+    """Read the metadata of a database that etcd may be modifying. Raises PeekFailed if no read is consistent."""
+    previous: DatabasePeek | None = None
     problem = PeekFailed("etcd is modifying the database too quickly for a consistent read")
     for _ in range(_MOST_LOOKS):
         try:
-            seen, is_settled = peek_records(read_at)
+            current, is_consistent = peek_records(read_at)
         except PeekFailed as error:
             problem = error
             continue
-        if is_settled or seen == earlier:
-            return seen
-        earlier = seen
+        if is_consistent or current == previous:
+            return current
+        previous = current
     raise problem
 
 
 class ShellMemberFiles:
-    """`snap_dir` has the database and the raft snapshots, `wal_dir` the log. Raises NodeError where
-    they cannot be listed."""
+    """Reads a member's database, raft snapshots and WAL through a node's shell.
+
+    The constructor raises NodeError if the directories cannot be listed.
+    """
 
     def __init__(self, visit: Visit, snap_dir: str, wal_dir: str) -> None:
         self._visit = visit
         self._snap_dir = snap_dir
         self._wal_dir = wal_dir
-        listed = [line.partition(" ")[::2] for line in visit.output(_LIST, snap_dir, wal_dir).decode().splitlines()]
-        self.snapshots: Sequence[str] = [name for kind, name in listed if kind == "snap"]
-        self.logs: Sequence[str] = [name for kind, name in listed if kind == "wal"]
+        listing = [line.partition(" ")[::2] for line in visit.output(_LIST, snap_dir, wal_dir).decode().splitlines()]
+        self.snapshots: Sequence[str] = [name for kind, name in listing if kind == "snap"]
+        self.logs: Sequence[str] = [name for kind, name in listing if kind == "wal"]
 
     def database(self) -> DatabasePeek:
         database = f"{self._snap_dir}/db"
         head = b""
 
         def read_at(offset: int, count: int) -> bytes:
-            """The head is asked for before and behind every look at the pages: it comes with each
-            page, read after it."""
+            # The caller checks the header before and after reading pages. To save round trips, each page read also
+            # returns the header, which the node reads after the page.
             nonlocal head
             if not offset and count <= len(head):
                 return head[:count]
             first = offset // _BLOCK_BYTES
             last = -(-(offset + count) // _BLOCK_BYTES)
-            said = self._visit.output(
+            output = self._visit.output(
                 _READ_PAGE, database, str(first), str(last - first), str(single_pages.HEAD_BYTES // _BLOCK_BYTES)
             )
             size = (last - first) * _BLOCK_BYTES
-            head = said[size:]
-            return said[offset - first * _BLOCK_BYTES : size][:count]
+            head = output[size:]
+            return output[offset - first * _BLOCK_BYTES : size][:count]
 
         return peek_beside(read_at)
 
@@ -217,28 +229,31 @@ class ShellMemberFiles:
             return {}
         marks = b"\n".join(V2_MARKS).decode("ascii")
         lines = self._visit.output(_FIND, marks, *map(self._path, names)).decode().splitlines()
-        last = {path: offset for offset, _, path in (line.partition(" ") for line in lines)}
-        places = {name: last[path] for name in names if (path := self._path(name)) in last}
-        return {name: int(offset) if offset.isdigit() else None for name, offset in places.items()}
+
+        offsets_by_path = {}
+        for line in lines:
+            offset, _, path = line.partition(" ")
+            offsets_by_path[path] = int(offset) if offset.isdigit() else None
+        return {name: offsets_by_path[path] for name in names if (path := self._path(name)) in offsets_by_path}
 
     def _pieces(self, name: str) -> Iterator[bytes]:
         first = 0
         for count in chain(_PIECE_BLOCKS, repeat(_PIECE_BLOCKS[-1])):
-            piece = self._read(_READ_PIECE, name, str(first), str(count))
-            yield piece
-            if len(piece) < count << 16:
+            chunk = self._read(_READ_PIECE, name, str(first), str(count))
+            yield chunk
+            if len(chunk) < count << 16:
                 return
             first += count
 
     def _read(self, script: str, name: str, *arguments: str) -> bytes:
-        done = self._visit.run(script, self._path(name), *arguments)
-        if done.status == scripts.IS_ABSENT:
+        result = self._visit.run(script, self._path(name), *arguments)
+        if result.status == scripts.IS_ABSENT:
             raise NodeFault(
                 "etcd deleted the file before it could be read",
                 subject=f"{self._visit.node}:{name}",
                 next_step="etcd routinely deletes old files. Try again.",
             )
-        return done.output
+        return result.output
 
     def _path(self, name: str) -> str:
         return f"{self._wal_dir if name.endswith('.wal') else self._snap_dir}/{name}"

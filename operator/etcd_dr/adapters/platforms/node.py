@@ -1,10 +1,7 @@
-"""A node behind a shell: the service that runs etcd there, and the data directory that the service names.
+"""Implements the `Node` port for nodes that are accessed through a shell.
 
-What differs between platforms is an `EtcdService`: how etcd and what writes to it are found, stopped, started and
-started differently, and what is read. Everything that can lose data is shared.
-
-- The promises are the port's (ports/control_plane.py, Node).
-- What is noted on a node between two calls is at a place named by the recovery's id.
+Platform-specific behavior is delegated to an `EtcdService`. Operations that could lose data are shared by all
+platforms. Any state that is kept on a node between calls is stored under a path that contains the recovery ID.
 """
 
 from __future__ import annotations
@@ -37,23 +34,28 @@ KUBELET = "kubelet.service"
 
 
 class EtcdService(ABC):
-    """How one platform runs etcd on a node, for one visit. The calls are those of the port's Node."""
+    """Platform-specific control of etcd on one node, for the duration of one session.
+
+    Methods follow the contracts of the corresponding methods of `ports.control_plane.Node`.
+    """
 
     def __init__(self, visit: Visit) -> None:
         self.visit = visit
 
     @abstractmethod
     def read(self, probe: Probe) -> NodeReport:
-        """Ask what the probe is for, and return what it means. Changes nothing. Raises as the probe does, and
-        ConfigError for a recovery."""
+        """Inspect the node and return a report.
+
+        Raises NodeError or ConfigError on failure, unless the probe is for the `doctor` command.
+        """
 
     @abstractmethod
     def runs(self) -> bool | None:
-        """Return whether etcd runs; None where that is not known."""
+        """Return whether etcd is running, or None if that cannot be determined."""
 
     @abstractmethod
     def launch(self) -> tuple[Launch | None, str]:
-        """Return how etcd is started, running or stopped by us, and whom its data belongs to (`user:group`)."""
+        """Return etcd's startup configuration and data owner (`user:group`), even if a recovery has stopped etcd."""
 
     @abstractmethod
     def fence_writers(self) -> tuple[str, ...]: ...
@@ -62,16 +64,16 @@ class EtcdService(ABC):
     def lift_fence(self) -> tuple[str, ...]: ...
 
     def start_writers(self) -> None:
-        """Most platforms fence nothing but writers."""
+        """Restart the stopped clients of etcd. Platforms that also stop dependent components override this method."""
         self.lift_fence()
 
     @abstractmethod
     def writer_log(self, name: str) -> tuple[str, ...]: ...
 
     def restart_kubelet(self) -> bool:
-        """One that somebody stopped stays stopped."""
-        done = self.visit.wait(scripts.RESTART_UNIT, KUBELET)
-        if done.status == scripts.STILL_RUNS:
+        """Restart the kubelet. Return False without starting it if it is missing or was stopped manually."""
+        result = self.visit.wait(scripts.RESTART_UNIT, KUBELET)
+        if result.status == scripts.STILL_RUNS:
             raise self.visit.fault(
                 "timed out waiting for the kubelet to restart",
                 next_step=hint(
@@ -80,7 +82,7 @@ class EtcdService(ABC):
                     ShellCommand("journalctl -u kubelet -n 50"),
                 ),
             )
-        return done.status != scripts.IS_ABSENT
+        return result.status != scripts.IS_ABSENT
 
     def api_access(self) -> ApiAccess | None:
         return None
@@ -95,7 +97,7 @@ class EtcdService(ABC):
     def restore_launch(self) -> None: ...
 
     def data(self) -> DataDirectory:
-        """Return the data directory that etcd is set up with. Raises NodeFault where it is not known."""
+        """Return etcd's configured data directory. Raises NodeFault if it cannot be determined."""
         launch, owner = self.launch()
         if launch is None:
             raise self.visit.fault(
@@ -106,29 +108,32 @@ class EtcdService(ABC):
         return DataDirectory.of(launch, self.visit, owner=owner)
 
     def look_at_data(self, seen: NodeReport, launch: Launch, *, is_for_doctor: bool) -> NodeReport:
-        """Return the report with what lies there.
+        """Return `report` with the state of the data directory added.
 
-        For the doctor nothing is changed. Pages are read of a member that does not run, and for half of the time that
-        is left: each is a call of its own, and the answer should not be lost for them on a slow line. (`_with_pages`
-        has the others.)
+        For the `doctor` command, nothing is modified, and database pages are read only if etcd is stopped. Each page
+        needs a round trip, so these reads are limited to half of the remaining time to avoid losing the report on a
+        slow connection. `_with_database_metadata` handles running members.
         """
         directory = DataDirectory.of(launch, self.visit)
-        # What may be running is treated as running: its database changes under the reader.
+        # If the state is unknown, assume that etcd is running and may modify the database during the read.
         is_running = seen.is_running is not False
-        peeks = not (is_running and is_for_doctor)
-        found = directory.look(seen, is_running=is_running, peeks=peeks, is_hurried=is_for_doctor)
-        if found.data is None:
-            return found
-        if found.data.damage and not is_running and self.runs() is not False:
-            # It was started meanwhile, as a unit that fails and is restarted is: what was read was in motion.
+        reads_pages = not (is_running and is_for_doctor)
+        inspected = directory.look(seen, is_running=is_running, peeks=reads_pages, is_hurried=is_for_doctor)
+        if inspected.data is None:
+            return inspected
+        if inspected.data.damage and not is_running and self.runs() is not False:
+            # etcd started during the read, as in a restart loop, so the apparent damage may be an inconsistent read.
             return directory.look(seen, is_running=True, is_hurried=is_for_doctor)
-        if is_running and not found.data.is_whole:
-            return replace(found, data=directory.look_at_deleted(found.data, keeps_alive=not is_for_doctor))
-        return found
+        if is_running and not inspected.data.is_whole:
+            return replace(inspected, data=directory.look_at_deleted(inspected.data, keeps_alive=not is_for_doctor))
+        return inspected
 
 
 class ShellNode:
-    """Implements ports.control_plane.Node and ExaminedNode. `serve` returns how etcd is run there, for one visit."""
+    """A node that is inspected and controlled through a shell.
+
+    `create_service` returns the platform's `EtcdService` for a session.
+    """
 
     def __init__(self, shell: Shell, serve: Callable[[Visit], EtcdService]) -> None:
         self._shell = shell
@@ -152,33 +157,33 @@ class ShellNode:
     def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
         service = self._at(deadline)
         probe = Probe(service.visit, is_for_doctor=True)
-        seen = service.read(probe)
-        launch = seen.etcd
-        if probe.failure is None and launch is not None and seen.data is not None and seen.data.is_whole:
-            seen = _with_pages(seen, launch, service.visit)
-            seen = _with_records(seen, launch, service.visit, reads_log=reads_log)
-        return replace(seen, failure=probe.failure, silent_at=probe.silent_at)
+        report = service.read(probe)
+        launch = report.etcd
+        if probe.failure is None and launch is not None and report.data is not None and report.data.is_whole:
+            report = _with_pages(report, launch, service.visit)
+            report = _with_records(report, launch, service.visit, reads_log=reads_log)
+        return replace(report, failure=probe.failure, silent_at=probe.silent_at)
 
     def room(self, *, deadline: float) -> int | None:
         service = self._at(deadline)
         launch, _ = service.launch()
         if launch is None:
             return None
-        found = DataDirectory.of(launch, service.visit).look(is_running=True, peeks=False)
-        if found.fixed:
+        inspected = DataDirectory.of(launch, service.visit).look(is_running=True, peeks=False)
+        if inspected.fixed:
             raise NodeFault(
-                f"{found.fixed} is a mount point, so the old data cannot be moved aside",
+                f"{inspected.fixed} is a mount point, so the old data cannot be moved aside",
                 subject=self.name,
                 next_step=hint(
                     "Nothing has been changed yet. The recovery needs to rename this directory, but mount points "
                     "cannot be renamed.",
-                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(found.fixed).parent} instead, "
-                    f"and move the disk's files into {found.fixed}. Then resume the recovery.",
+                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(inspected.fixed).parent} instead, "
+                    f"and move the disk's files into {inspected.fixed}. Then resume the recovery.",
                     "Alternatively, download a snapshot with `etcd-dr snapshot fetch` and restore this member "
                     "manually.",
                 ),
             )
-        return found.disk.free_bytes if found.disk is not None else None
+        return inspected.disk.free_bytes if inspected.disk is not None else None
 
     def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
         return self._at(deadline, recovery_id).fence_writers()
@@ -208,10 +213,10 @@ class ShellNode:
         self, *, recovery_id: str, joins: Mapping[str, Sequence[str]] | None = None, deadline: float
     ) -> None:
         service = self._at(deadline, recovery_id)
-        visit = service.visit
+        session = service.visit
         if joins is not None and (config := _config_file(service)) and service.runs() is not True:
-            body = config_to_join(visit.output(scripts.READ_WHOLE, config), joins)
-            self.replace_file(config, body, mode=0o600, recovery_id=recovery_id, deadline=visit.seconds_left)
+            body = config_to_join(session.output(scripts.READ_WHOLE, config), joins)
+            self.replace_file(config, body, mode=0o600, recovery_id=recovery_id, deadline=session.seconds_left)
             joins = None
         service.start(joins)
 
@@ -233,10 +238,10 @@ class ShellNode:
     def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
         directory = self._at(deadline, recovery_id).data()
         directory.put(source)
-        placed = directory.look(is_running=False, peeks=False)
-        if placed.data is None:
+        installed = directory.look(is_running=False, peeks=False)
+        if installed.data is None:
             raise NodeFault(
-                f"the data was written to the wrong file system: {placed.missing_disk}",
+                f"the data was written to the wrong file system: {installed.missing_disk}",
                 subject=self.name,
                 next_step=hint(
                     "Abort this recovery:",
@@ -245,7 +250,7 @@ class ShellNode:
                     ShellCommand("etcd-dr recover assess"),
                 ),
             )
-        return placed.data
+        return installed.data
 
     def put_data_back(self, *, recovery_id: str, deadline: float) -> bool:
         return self._at(deadline, recovery_id).data().put_back()
@@ -254,27 +259,27 @@ class ShellNode:
         return self._at(deadline).data().files()
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes | None:
-        done = self._shell.run(scripts.READ_HEAD, path, str(limit_bytes + 1), deadline=deadline)
-        if done.status == scripts.IS_ABSENT:
+        result = self._shell.run(scripts.READ_HEAD, path, str(limit_bytes + 1), deadline=deadline)
+        if result.status == scripts.IS_ABSENT:
             return None
-        if len(done.output) > limit_bytes:
+        if len(result.output) > limit_bytes:
             raise NodeFault(f"the file is larger than {limit_bytes} bytes", subject=f"{self.name}:{path}")
-        return done.output
+        return result.output
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
         if not path.startswith("/"):
             raise UsageError("the path must be absolute", subject=path)
-        done = self._shell.run(scripts.PUT_FILE, path, f"{mode:o}", deadline=deadline, feed=lambda write: write(body))
-        return done.status != scripts.IS_THERE
+        result = self._shell.run(scripts.PUT_FILE, path, f"{mode:o}", deadline=deadline, feed=lambda write: write(body))
+        return result.status != scripts.IS_THERE
 
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
-        visit = Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id)
-        done = visit.run(scripts.REPLACE_FILE, path, f"{mode:o}", recovery_id, feed=lambda write: write(body))
-        return done.status != scripts.IS_THERE
+        session = Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id)
+        result = session.run(scripts.REPLACE_FILE, path, f"{mode:o}", recovery_id, feed=lambda write: write(body))
+        return result.status != scripts.IS_THERE
 
     def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
-        visit = Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id)
-        return visit.run(scripts.BRING_FILE_BACK, path, recovery_id).status != scripts.IS_ABSENT
+        session = Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id)
+        return session.run(scripts.BRING_FILE_BACK, path, recovery_id).status != scripts.IS_ABSENT
 
     def close(self) -> None:
         self._shell.close()
@@ -285,41 +290,41 @@ def _config_file(service: EtcdService) -> str:
     return launch.config_file if launch is not None else ""
 
 
-def _with_pages(seen: NodeReport, launch: Launch, visit: Visit) -> NodeReport:
-    """Return the report with what the database of a member tells that runs and may never have come to serve.
+def _with_pages(report: NodeReport, launch: Launch, session: Visit) -> NodeReport:
+    """Add database metadata to the report if etcd is running but may never have served requests.
 
-    It may be looked for at an address that it had before, and etcd itself tells nobody.
+    Peers may be trying to reach such a member at an old address, and the member cannot be queried to find out.
     """
-    if seen.is_running is not True or has_served(seen.log_tail):
-        return seen
+    if report.is_running is not True or has_served(report.log_tail):
+        return report
     try:
-        return DataDirectory.of(launch, visit.share(1 / 2)).look(seen, is_running=True)
+        return DataDirectory.of(launch, session.share(1 / 2)).look(report, is_running=True)
     except NodeError:
-        return seen
+        return report
 
 
-def _with_records(seen: NodeReport, launch: Launch, visit: Visit, *, reads_log: bool) -> NodeReport:
-    """Return the report with what the member's next start will go by, as far as its files can be read."""
-    member_id = seen.data.member_id if seen.data is not None else None
+def _with_records(report: NodeReport, launch: Launch, session: Visit, *, reads_log: bool) -> NodeReport:
+    """Add the on-disk state that the member will load at its next start to the report."""
+    member_id = report.data.member_id if report.data is not None else None
     try:
-        files = DataDirectory.of(launch, visit.share(3 / 4)).files()
+        files = DataDirectory.of(launch, session.share(3 / 4)).files()
         records = read_member_records(files, member_id=member_id, reads_log=reads_log)
     except NodeError as error:
         records = MemberRecords(member_id, unread=dict.fromkeys(FILES, error.message))
-    return replace(seen, records=records)
+    return replace(report, records=records)
 
 
 @dataclass(frozen=True, slots=True)
 class NodeGroup:
-    """Implements ports.control_plane.ControlPlane; owns its nodes, in the configured order."""
+    """A `ControlPlane` that owns a fixed list of nodes, in the configured order."""
 
     platform: str
     nodes: Sequence[ShellNode]
 
-    def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:  # noqa: ARG002 - there is nothing to hold
+    def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:  # noqa: ARG002 - only applies to pods
         return False
 
-    def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:  # noqa: ARG002 - as above
+    def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:  # noqa: ARG002
         return ()
 
     def close(self) -> None:
@@ -330,8 +335,11 @@ class NodeGroup:
 def open_over_ssh(
     section: ControlPlaneSection, cancellation: Cancellation, *, make: Callable[..., EtcdService]
 ) -> NodeGroup:
-    """Return the nodes of a platform that is reached over ssh; nothing is connected yet. `make` takes
-    a visit and the address. A node that is this machine is driven without ssh."""
+    """Return the nodes of an ssh-based platform without connecting to them.
+
+    `create_service` is called with a session and an `address` keyword argument. If a node is the local machine, it is
+    accessed without ssh.
+    """
     nodes = []
     for node in section.nodes:
         address = node.address or node.name

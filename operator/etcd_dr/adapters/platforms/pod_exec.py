@@ -2,10 +2,10 @@
 
 The API takes the command in the URL, and proxies limit the length of URLs (nginx to 8 KiB). The URL therefore contains
 only a short, fixed launcher. The launcher reads the real command from the first line of standard input, and the command
-reads the rest. As a result, all commands use the same request, whatever their length.
+reads the rest.
 
-This needs version 5 of the protocol, the first that can close standard input (Kubernetes 1.30, KEP-4006). Each message
-starts with its channel number.
+This requires version 5 of the protocol, the first that can close standard input (Kubernetes 1.30, KEP-4006). Each
+message starts with its channel number.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: flo
 
 
 class ExecSession:
-    """One command on a stream from `open_exec`. `until` is the deadline on the monotonic clock."""
+    """Runs one command over a stream from `open_exec`. `until` is a deadline on the monotonic clock."""
 
     def __init__(self, stream: Stream, *, until: float, write: Write | None) -> None:
         self._stream = stream
@@ -61,7 +61,10 @@ class ExecSession:
         self._is_closed = False
 
     def run(self, command: Sequence[str], feed: Feed | None) -> Completed:
-        """Run the command and return its result. Raises ExecInterrupted, and the errors of `feed` and `write`."""
+        """Run the command and return its result.
+
+        Raises ExecInterrupted if no exit status arrives. Exceptions from `feed` and `write` propagate.
+        """
         line = shlex.join(command).replace("\\", "\\\\").replace("\n", "\\n")
         with suppress(_InputClosed):
             self._send_input(f"{line}\n".encode(errors="surrogateescape"))

@@ -1,11 +1,14 @@
-"""The POSIX shell for static pods: manifests that leave and come back, containers that end, and what
-the doctor reads."""
+"""POSIX shell scripts that inspect static pods, move their manifests and stop their containers.
+
+In the argument lists, PARENT_DIR is the parent of MANIFESTS_DIR. RECOVERY_DIR is `PARENT_DIR/etcd-dr-<recovery id>`.
+"""
 
 from __future__ import annotations
 
 from etcd_dr.adapters.platforms.scripts import FIND, IS_ABSENT, JOURNAL, OWN_LINES, STILL_RUNS
 
-# Answers `at:FILE` with where each manifest is now, in the directory itself, else where the latest recovery moved it, and its text.
+# Prints an `at:FILE` section with the path and contents of each manifest. If a manifest is not in the manifests
+# directory, the newest recovery directory that contains it is used.
 _FIND_MANIFESTS = """\
 moved_away() {
   ls -dt -- "$beside"/etcd-dr-*/ 2>/dev/null | while read -r kept; do
@@ -21,17 +24,19 @@ for file in "$@"; do
 done
 """
 FIND_MANIFESTS = f"manifests=$1 beside=$2\nshift 2\n{_FIND_MANIFESTS}"
-"""$1 the manifests directory, $2 the one beside it, then the files."""
+"""A script that locates and prints manifests. Arguments: MANIFESTS_DIR PARENT_DIR FILE..."""
 
-# Manifests of etcd that lie where the kubelet does not look: somebody moved them. $1 and $2 as below.
+# Lists etcd manifests that were manually moved out of the kubelet's directory. Arguments: MANIFESTS_DIR PARENT_DIR.
 _ELSEWHERE = """\
 for file in "$2"/*.y*ml "$2"/*/*.y*ml /root/*.y*ml; do
   case $file in "$1"/*|"$2"/etcd-dr-*) continue ;; esac
-  if [ -f "$file" ] && grep -q 'name: etcd$' -- "$file" && grep -q 'kind: Pod' -- "$file"; then printf '%s\\n' "$file"; fi
+  if [ -f "$file" ] && grep -q 'name: etcd$' -- "$file" && grep -q 'kind: Pod' -- "$file"; \
+then printf '%s\\n' "$file"; fi
 done 2>/dev/null
 """
 
-# The arguments are the files. What ran is noted first, and for good. Prints yes or no for each.
+# Moves the given manifests to the recovery directory. It first records whether each manifest was in place, and never
+# overwrites that record. Prints the recorded `yes` or `no` for each file.
 _MOVE_AWAY = """\
 if [ ! -d "$kept" ]; then mkdir -p -- "$kept"; fi
 is_moved= is_noted=
@@ -60,8 +65,9 @@ if [ -n "$is_moved" ]; then settle "$manifests" "$kept"; fi
 for file in "$@"; do cat -- "$kept/$file.ran"; done
 """
 
-# $1 the manifests directory, $2 the one beside it, $3 the recovery's, $4 how many of the files that follow are only looked for.
-# Answers `ran` for the others, which are moved away, and as FIND_MANIFESTS for all.
+# Moves all but the first SKIP_COUNT files to the recovery directory. Prints a `ran` section for the moved files, and
+# the output of `FIND_MANIFESTS` for all files.
+# Arguments: MANIFESTS_DIR PARENT_DIR RECOVERY_DIR SKIP_COUNT FILE...
 MOVE_AWAY = f"""\
 move_away() {{
 shift "$only_found"
@@ -74,7 +80,7 @@ move_away "$@"
 set +eu
 {_FIND_MANIFESTS}"""
 
-# $1 the manifests directory, $2 the recovery's, then the files. Prints those that are in neither.
+# Moves manifests back, and prints any that are in neither directory. Arguments: MANIFESTS_DIR RECOVERY_DIR FILE...
 MOVE_BACK = f"""\
 manifests=$1 kept=$2 is_absent=
 shift 2
@@ -86,7 +92,7 @@ settle "$manifests" "$kept"
 if [ -n "$is_absent" ]; then exit {IS_ABSENT}; fi
 """
 
-# $1 the recovery's directory, then the files. Prints those that ran when they were moved away.
+# Prints the manifests that were in place before the recovery. Arguments: RECOVERY_DIR FILE...
 RAN = """\
 kept=$1
 shift
@@ -95,7 +101,8 @@ for file in "$@"; do
 done
 """
 
-# $4 is the copy that joins, written there before; the original is kept first and moved last.
+# Backs up a manifest in the recovery directory, then replaces it with JOIN_FILE from the same directory.
+# Arguments: MANIFESTS_DIR FILE RECOVERY_DIR JOIN_FILE.
 TAKE_PLACE = """\
 if [ ! -e "$3/$2.original" ]; then
   cp -p -- "$3/$2" "$3/$2.original.part"
@@ -111,21 +118,24 @@ if [ -e "$1/$2" ]; then mv -f -- "$3/$2.original" "$1/$2"; else mv -f -- "$3/$2.
 settle "$1" "$3"
 """
 
-# A container's standard error comes on crictl's own, where crictl warns, too.
+# crictl writes its own warnings to the same stream as the container's standard error.
 _WITHOUT_WARNINGS = "/^time=.* level=warning msg=.* connect using default endpoints/d"
 
-# $1 a container, $2 lines, $3 how many of its logs count, the newest ones: each start has its own. The files come first,
-# because a runtime may hang.
+# Defines functions that print a container's log. Arguments: CONTAINER LINE_COUNT FILE_COUNT. Each container start
+# creates a log file, and the newest FILE_COUNT files are read. Callers try the files first, because the container
+# runtime may hang.
 _READ_LOGS = f"""\
 log_of_files() {{
-  ls -t /var/log/pods/kube-system_"$1"-*/"$1"/*.log 2>/dev/null | head -n "$3" | sed '1!G;h;$!d' | while read -r file; do
+  ls -t /var/log/pods/kube-system_"$1"-*/"$1"/*.log 2>/dev/null | head -n "$3" | sed '1!G;h;$!d' | \
+while read -r file; do
     tail -n "$2"0 -- "$file"
   done | {OWN_LINES}
 }}
 log_of_runtime() {{
   if ! command -v crictl >/dev/null 2>&1; then return 0; fi
   id=$(bounded crictl ps -a -q --name "^$1\\$" --label io.kubernetes.pod.namespace=kube-system 2>/dev/null | head -n 1)
-  if [ -n "$id" ]; then bounded crictl logs --timestamps --tail "$2"0 "$id" 2>&1 | sed '{_WITHOUT_WARNINGS}' | {OWN_LINES}; fi
+  if [ -n "$id" ]; then bounded crictl logs --timestamps --tail "$2"0 "$id" 2>&1 | \
+sed '{_WITHOUT_WARNINGS}' | {OWN_LINES}; fi
 }}
 """
 
@@ -134,11 +144,12 @@ said=$(log_of_files "$@")
 if [ -n "$said" ]; then printf '%s\\n' "$said"; else log_of_runtime "$@"; fi
 """
 LOG = f'{_READ_LOGS}set -- "$1" "$2" 1\n{_LOG}'
-"""The end of a container's newest log: $1 its name, $2 lines."""
+"""A script that prints the tail of a container's newest log. Arguments: CONTAINER LINE_COUNT."""
 ETCD_LOG = f'{_READ_LOGS}set -- "$1" "$2" 2\n{_LOG}'
-"""The same with the log of the start before, which may have the reason of its end."""
+"""Like `LOG`, but includes the previous container's log, which may show why etcd exited."""
 
-# $1 the manifests directory, $2 the one beside it, then the files that are looked for where a recovery moved them, too.
+# Prints the node's static pod manifests. The given files are also searched for in recovery directories.
+# Arguments: MANIFESTS_DIR PARENT_DIR FILE...
 LOOK = f"""\
 manifests=$1 beside=$2
 section manifests
@@ -161,7 +172,7 @@ sed -n 's/^staticPodPath: *//p' /var/lib/kubelet/config.yaml 2>/dev/null
 shift 2
 {_FIND_MANIFESTS}"""
 
-# For the doctor: $1 container of etcd, $2 lines of a log, $3 the kubelet's unit.
+# Prints kubelet and container runtime diagnostics for `doctor`. Arguments: ETCD_CONTAINER LINE_COUNT KUBELET_UNIT.
 LOOK_AT_RUNTIME = f"""\
 {_READ_LOGS}{JOURNAL}section log; log_of_files "$1" "$2" 2
 asked kubelet systemctl show -p LoadState,ActiveState,Result,NRestarts -- "$3"
@@ -176,18 +187,20 @@ fi
 """
 
 _CALM_SECONDS = 1
-"""For so long a container has to stay away that was ended here in order."""
+"""How long to watch for a restart after stopping a container gracefully."""
 
-# Ends containers whose manifests were moved away. $1 the seconds that the kubelet has for it, $2 those that each gets to end
-# in order when it is ended here, then for each one its name, its program, and a flag or nothing. Prints a line for each that
-# still runs when the time is over: its name, its process or -, its container or -.
+# Stops containers whose manifests were moved away.
+# Arguments: KUBELET_WAIT_SECONDS GRACE_SECONDS, then NAME PROGRAM FLAG for each container. FLAG may be empty.
+# On timeout, prints `NAME PID CONTAINER_ID` for each running container, with `-` for unknown values.
 #
-# The kubelet ends them, but none before it has reached an API server since its own start (pkg/kubelet/kubelet.go,
-# deletePod), and a kube-apiserver goes on for half a minute to drain its connections. So what runs after a moment is ended
-# here. A kubelet that has not seen yet that the manifest is gone starts it once more: etcd has to stay away for a while.
-# What is killed at once is not waited for so: it is looked for again whenever etcd is stopped.
+# The kubelet does not stop any pod until it has reached an API server since it started (pkg/kubelet/kubelet.go,
+# deletePod), and kube-apiserver drains connections for 30 s. The script therefore stops any container that is still
+# running after KUBELET_WAIT_SECONDS. A kubelet that has not yet noticed the missing manifest restarts the container, so
+# the script briefly watches for a restart. It skips that wait if GRACE_SECONDS is 0, because such containers are
+# checked again whenever etcd is stopped.
 #
-# Several pods may have containers of the same name. Ours is the one that its process' cgroup names, or the only one.
+# Several pods may use the same container name. A container is selected only if its ID appears in the cgroup of the
+# process, or if it is the only match.
 END_CONTAINERS = (
     FIND
     + f"""\
@@ -209,13 +222,14 @@ count_unexplained() {{
   unexplained=0
   for id in $any; do unexplained=$((unexplained + 1)); done
   while [ $# -gt 0 ] && [ "$unexplained" -gt 0 ]; do
-    if [ -n "$(named_by_cgroup "$(find_process "$2" "$3" | head -n 1)" "$any")" ]; then unexplained=$((unexplained - 1)); fi
+    if [ -n "$(named_by_cgroup "$(find_process "$2" "$3" | head -n 1)" "$any")" ]; \
+then unexplained=$((unexplained - 1)); fi
     shift 3
   done
 }}
 still_running() {{
   any=$(containers_of "$names")
-  count_unexplained "$@"  # most often processes explain all of them, and crictl need not be asked for each name
+  count_unexplained "$@"  # usually every container matches a process, which avoids one crictl call per name
   while [ $# -gt 0 ]; do
     process=$(find_process "$2" "$3" | head -n 1) listed=
     container=$(named_by_cgroup "$process" "$any")
@@ -258,7 +272,7 @@ done
 """
 )
 
-# Ends the containers of these names once; the kubelet starts them again.
+# Stops the named containers once. The kubelet then restarts them.
 STOP_CONTAINERS = """\
 if ! command -v crictl >/dev/null 2>&1; then exit 0; fi
 for name in "$@"; do

@@ -1,18 +1,8 @@
-"""etcd in the pods of a StatefulSet: each pod is a node, driven through the Kubernetes API.
+"""Controls etcd in a StatefulSet through the Kubernetes API, treating each pod as a node.
 
-- A set waits for nobody: a pod that is deleted is made anew within a second, on an empty claim if need be. So it is
-  *held* first (domain/nodes/statefulset.py). Then a pod is stopped by deleting it, and it comes back behind our gate;
-  it is started by taking the gate from it.
-- Nothing is scaled down, since claims may be deleted with that. A pod is never deleted where its data would go with
-  it, and never by force: its node may still run it.
-- An OrderedReady set makes no pod behind one that is not ready. Such a pod is made here, as the set's controller does
-  (pkg/controller/statefulset, newStatefulSetPod), so that neither probes nor policy have to be changed.
-- A member that joins has its flags from a template that is changed only while its pod is made. etcd ignores them
-  once it has data.
-- The release gives the set its own template back, and labels the pods that were made meanwhile with the revision of
-  that template before the old update strategy counts again: so none of them restarts.
-- What a hold has to remember is in annotations of the set, so that any machine can go on with it.
-- Clients are not fenced: nothing here knows them.
+Members are stopped and started with a scheduling gate (see `scheduling_gate`), and their files are accessed through
+utility pods. A pod is never deleted if that could destroy its data. Clients of etcd are not fenced, because this
+platform cannot identify them.
 """
 
 from __future__ import annotations
@@ -25,7 +15,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, TypeVar
 
 from etcd_dr.adapters.context import CancellablePause
@@ -77,10 +67,10 @@ Found = TypeVar("Found")
 _USUAL_KEEPER = "debian:12-slim"
 _REVISION = "controller-revision-hash"
 _LAST_LOG = "etcd-dr.io/last-log"
-"""The annotation in which a pod behind the gate has the end of the log of the one that failed before it."""
+"""The annotation on a gated pod that stores the log tail of the failed pod that it replaced."""
 _LAST_LOG_CHARACTERS = 32_000
 _NOT_SHOWN = re.compile("rejected connection|recognized .*environment variable")
-"""What would leave no room for etcd's own reasons, and where it prints variables: Bitnami has a password in one."""
+"""Matches log lines that would crowd out the cause of a failure, or that could reveal Bitnami's etcd password."""
 _CONFLICTS = 20
 
 
@@ -91,7 +81,7 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Pods
 
 
 class Pods:
-    """Implements ports.control_plane.ControlPlane. Who its nodes are is asked of the API when they are first wanted."""
+    """A `ControlPlane` whose nodes are the pods of a StatefulSet."""
 
     platform = "pods"
 
@@ -105,7 +95,7 @@ class Pods:
 
     @cached_property
     def nodes(self) -> Sequence[PodNode]:
-        """Raises NodeError."""
+        """The member nodes, listed from the Kubernetes API on first access. Raises NodeError if the request fails."""
         image = self._section.keeper_image or self._section.image or _USUAL_KEEPER
         with as_node_errors(str(self.api)):
             members = self.api.report().members
@@ -123,8 +113,9 @@ class Pods:
                 return False
             need_paused_owners(self.api.api, report)
             self.gate.hold(until=until)
-            for node in self.nodes if stops_failing else ():
-                node.stop_if_failing(deadline=until - time.monotonic())
+            if stops_failing:
+                for node in self.nodes:
+                    node.stop_if_failing(deadline=until - time.monotonic())
             return not report.statefulset.is_held
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
@@ -138,18 +129,21 @@ class Pods:
         self.api.close()
 
     def _close_keepers(self) -> None:
+        # Accessing `self.nodes` would query the API if the property is not cached yet.
         for node in vars(self).get("nodes", ()):
             node.close()
 
 
 class PodNode(FetchingPod):
-    """One pod with its claims."""
+    """A node that consists of an etcd pod and its PVCs."""
 
     def __init__(
         self, keeper: KeeperShell, gate: Gate, section: PodsSection, pause: Pause, uses_port_forward: Callable[[], bool]
     ) -> None:
-        serve = partial(PodService, keeper=keeper, gate=gate)
-        super().__init__(keeper, serve, pods=gate.pods, section=section, keeper=keeper.twin, pause=pause)
+        def create_service(session: Visit) -> PodService:
+            return PodService(session, keeper, gate)
+
+        super().__init__(keeper, create_service, pods=gate.pods, section=section, keeper=keeper.twin, pause=pause)
         self.keeper = keeper
         self._gate = gate
         self._uses_port_forward = uses_port_forward
@@ -158,7 +152,10 @@ class PodNode(FetchingPod):
         return PodService(Visit.begin(self.keeper, deadline=deadline, recovery_id=recovery_id), self.keeper, self._gate)
 
     def room(self, *, deadline: float) -> int | None:
-        """Also raises NodeError if stopping the pod would lose data, or if data cannot be streamed to its volume."""
+        """Return the free bytes on the data volume, or None if unknown.
+
+        Raises NodeError if stopping the pod would lose data, or if data cannot be streamed to its volume.
+        """
         service = self.service(deadline)
         with as_node_errors(self.name):
             service.refuse_loss()
@@ -184,29 +181,40 @@ class PodNode(FetchingPod):
         return super().bring_file_back(path, recovery_id=recovery_id, deadline=deadline)
 
     def _will_write(self, path: str, deadline: float) -> None:
-        """Only a claim keeps a file. Secrets and ConfigMaps are mounted read-only, and all else is the keeper's own."""
-        found = self.service(deadline).report.statefulset
-        if found is None or found.claim_of(path, self.name) is not None:
+        """Request writable mounts if `path` is on a PVC.
+
+        Secrets and ConfigMaps remain read-only. Raises NodeFault for any other path, because the file would disappear
+        with the utility pod.
+        """
+        statefulset = self.service(deadline).report.statefulset
+        if statefulset is None or statefulset.claim_of(path, self.name) is not None:
             self.keeper.writes = True
-        elif not found.is_mounted_from_api(path):
+        elif not statefulset.is_mounted_from_api(path):
             next_step = "Put the file in a Secret that the StatefulSet mounts."
             raise NodeFault(f"cannot write {path} because it is not on a PVC", subject=self.name, next_step=next_step)
 
     def export_data(self, write: Write, *, deadline: float) -> None:
-        """A mount point is there also where its data is gone, and an empty archive would be taken for a copy."""
+        """Stream the data directory as a tar archive, or raise NodeFault if it is empty.
+
+        A mount point still exists after its data is lost, and an empty archive could be mistaken for a backup.
+        """
         data = self.look(deadline=deadline).data
-        if data is not None and data.is_empty and not data.moved_by_people:  # what recoveries keep is not copied
+        # Directories that a recovery moved aside do not count, because they are not exported.
+        if data is not None and data.is_empty and not data.moved_by_people:
             next_step = hint("Check which data remains:", ShellCommand("etcd-dr recover assess"))
             raise NodeFault(f"{data.directory} has no data to copy", subject=self.name, next_step=next_step)
         super().export_data(write, deadline=deadline)
 
     def stop_if_failing(self, *, deadline: float) -> None:
-        """Put the pod behind the gate unless its etcd runs: each new start on an empty claim may begin an empty cluster."""
+        """Replace the pod with a gated pod if etcd is not running.
+
+        This stops a crash loop, in which any restart on an empty PVC could bootstrap an empty cluster.
+        """
         service = self.service(deadline)
         pod = service.report.pods.get(self.name)
         if pod is None or is_gated(pod) or "deletionTimestamp" in pod["metadata"] or service.runs():
             return
-        with suppress(NodeFault):  # then it is left as it is
+        with suppress(NodeFault):  # skip a pod that cannot be stopped safely
             service.refuse_loss()
             log = "\n".join(service.log())[-_LAST_LOG_CHARACTERS:]
             self._gate.stop(self.name, until=service.visit.until)
@@ -214,7 +222,7 @@ class PodNode(FetchingPod):
 
 
 class PodService(EtcdService):
-    """One pod, by what the API says of it at the beginning of a visit."""
+    """Controls etcd in one pod, using API state that is cached for the session."""
 
     def __init__(self, visit: Visit, keeper: KeeperShell, gate: Gate) -> None:
         super().__init__(visit)
@@ -237,19 +245,22 @@ class PodService(EtcdService):
 
     @property
     def is_empty(self) -> bool:
-        """Whether it has no volume yet. A keeper would get it a new one, and so is not made for a look."""
+        """Whether none of the pod's PVCs is bound.
+
+        Inspections must not start a utility pod in this state, because that would provision a new volume.
+        """
         return not any(claim and claim["spec"].get("volumeName") for claim in self._claims.values())
 
     @property
     def why_unseen(self) -> str:
-        """Why no keeper can be had beside its claims now; empty: one can."""
+        """The reason why a utility pod cannot mount the member's PVCs, or an empty string if it can."""
         pod = self.report.pods.get(self._name)
         has_node = pod is not None and "nodeName" in pod["spec"]
         for name, claim in self._claims.items():
             if claim is None or not claim["spec"].get("volumeName"):
-                return (
-                    "" if self.is_empty else f"PVC {name} is not bound to a volume, although other PVCs of the pod are"
-                )
+                if self.is_empty:
+                    return ""
+                return f"PVC {name} is not bound to a volume, although other PVCs of the pod are"
             if "deletionTimestamp" in claim["metadata"]:
                 return (
                     f"PVC {name} is Terminating, so deleting the pod can destroy the data. To keep the data, set the "
@@ -265,22 +276,22 @@ class PodService(EtcdService):
     def _keep_volume(self, claim: Document) -> str:
         """Return the command line that retains the volume of a PVC and then deletes the pod."""
         policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
-        keep = self.report.kubectl("patch", "pv", claim["spec"].get("volumeName", "VOLUME"), "-p", policy)
-        return f"{keep} && {self.report.kubectl('delete', 'pod', self._name)}"
+        retain_command = self.report.kubectl("patch", "pv", claim["spec"].get("volumeName", "VOLUME"), "-p", policy)
+        return f"{retain_command} && {self.report.kubectl('delete', 'pod', self._name)}"
 
     def read(self, probe: Probe) -> NodeReport:
         self._with_volumes = True
-        seen = NodeReport(self._name, self._keeper.place)
+        report = NodeReport(self._name, self._keeper.place)
         try:
-            inspected = self._read(seen, probe)
+            inspected = self._read(report, probe)
             if inspected.is_running and inspected.data is not None and self._has_exited():
                 del self.report
-                inspected = self._read(seen, probe)
+                inspected = self._read(report, probe)
         except NodeError as error:
             if not probe.is_for_doctor:
                 raise
             probe.failure = Failure.of(error)
-            return seen
+            return report
         return inspected
 
     def _has_exited(self) -> bool:
@@ -289,27 +300,27 @@ class PodService(EtcdService):
             pod = self._pods.find("pods", self._name) or {}
         return "running" not in container_status(pod, self.report.status(self._name)["name"]).get("state", {})
 
-    def _read(self, seen: NodeReport, probe: Probe) -> NodeReport:
+    def _read(self, report: NodeReport, probe: Probe) -> NodeReport:
         statefulset = self.report.statefulset
-        seen = replace(seen, hostname=self._name, pods=self.report, is_running=self.runs(), log_tail=self.log())
+        report = replace(report, hostname=self._name, pods=self.report, is_running=self.runs(), log_tail=self.log())
         if statefulset is None:
-            return replace(seen, why_unknown=f"StatefulSet {self.report} does not exist")
-        seen = replace(seen, etcd_version=statefulset.etcd_version, owners=find_owners(self._pods.api, self.report))
+            return replace(report, why_unknown=f"StatefulSet {self.report} does not exist")
+        report = replace(report, etcd_version=statefulset.etcd_version, owners=find_owners(self._pods.api, self.report))
         try:
             settings, launch = self._setup()
-            seen = with_setup(seen, settings, launch)
+            report = with_setup(report, settings, launch)
             if launch is None:
-                return seen
-            if why := self._why_in_no_claim(launch) or self.why_unseen:
-                return replace(seen, why_unknown=why)
+                return report
+            if reason := self._why_in_no_claim(launch) or self.why_unseen:
+                return replace(report, why_unknown=reason)
             if self.is_empty:
-                return replace(seen, data=DataState(launch.data_dir, exists=False))
-            seen = probe.with_data(seen, self.look_at_data)
-        except NodeError as error:  # what the API has said is evidence without it
-            return replace(seen, why_unknown=error.message)
-        # Addresses and processes are the keeper's own, and so are files that no volume of it has.
-        files = tuple(file for file in seen.files if statefulset.is_mounted_from_api(file.path))
-        return replace(seen, addresses=frozenset(), holders={}, files=files)
+                return replace(report, data=DataState(launch.data_dir, exists=False))
+            report = probe.with_data(report, self.look_at_data)
+        except NodeError as error:  # the information from the API is still useful
+            return replace(report, why_unknown=error.message)
+        # Omit the addresses, processes and files that describe the utility pod instead of the member.
+        files = tuple(file for file in report.files if statefulset.is_mounted_from_api(file.path))
+        return replace(report, addresses=frozenset(), holders={}, files=files)
 
     def _setup(self) -> tuple[EtcdSettings, Launch | None]:
         command = self.report.command(self._name)
@@ -370,7 +381,7 @@ class PodService(EtcdService):
         return ""
 
     def refuse_loss(self) -> None:
-        """Raise NodeFault where data may go with the pod."""
+        """Raise NodeFault if deleting the pod could destroy its data."""
         for name, claim in self._claims.items():
             if claim is not None and "deletionTimestamp" in claim["metadata"] and self._name in self.report.pods:
                 raise self.visit.fault(
@@ -383,14 +394,16 @@ class PodService(EtcdService):
                     ),
                 )
         settings, launch = self._setup()
-        if why := self._why_in_no_claim(launch) if launch is not None else settings.why_unknown:
+        reason = self._why_in_no_claim(launch) if launch is not None else settings.why_unknown
+        if reason:
             raise self.visit.fault(
-                f"cannot stop the pod safely: {why}",
-                next_step="For the requirements that a StatefulSet must meet for a recovery, see `etcd-dr docs pod-support`.",
+                f"cannot stop the pod safely: {reason}",
+                next_step="For the requirements that a StatefulSet must meet for a recovery, see "
+                "`etcd-dr docs pod-support`.",
             )
 
     def log(self) -> tuple[str, ...]:
-        """Return the end of etcd's log, each line behind the time at which it came."""
+        """Return the last lines of etcd's log, each prefixed with a timestamp."""
         pod = self.report.pods.get(self._name)
         status = self.report.status(self._name)
         if not status:
@@ -398,8 +411,9 @@ class PodService(EtcdService):
         path = f"{self._pods.path_of('pods', self._name)}/log"
         lines = []
         query = {"container": status["name"], "timestamps": "true", "tailLines": str(5 * LOG_LINES)}
-        for previous in ("true", "false") if status.get("restartCount") and self.runs() else ("false",):
-            with suppress(KubernetesError):  # a recovery does without a log that cannot be read
+        include_previous = status.get("restartCount") and self.runs()
+        for previous in ("true", "false") if include_previous else ("false",):
+            with suppress(KubernetesError):  # a recovery can continue without the log
                 lines += self._pods.api.text(path, previous=previous, **query).splitlines()
         return tuple(line for line in lines if not _NOT_SHOWN.search(line))[-LOG_LINES:]
 
@@ -408,23 +422,26 @@ class PodService(EtcdService):
 
     def launch(self) -> tuple[Launch | None, str]:
         _, launch = self._setup()
-        return (launch if launch is not None and not self._why_in_no_claim(launch) else None), ""
+        if launch is None or self._why_in_no_claim(launch):
+            return None, ""
+        return launch, ""
 
     def data(self) -> DataDirectory:
         directory = super().data()
-        if self.visit.recovery_id:  # only the calls that change the directory belong to a recovery
+        if self.visit.recovery_id:  # only operations that modify the directory have a recovery ID
             self._keeper.writes = True
             self._create_missing_claims()
         return directory
 
     def _create_missing_claims(self) -> None:
-        """Scale up a held set whose PVCs are gone. Its controller creates them, and the pods wait behind the gate."""
+        """Scale up a gated StatefulSet so that its missing PVCs are recreated. The new pods stay unscheduled."""
         with as_node_errors(self._name):
             statefulset = self.report.statefulset
             if statefulset is None or not statefulset.is_held or all(self._claims.values()):
                 return
             until = self.visit.until
-            report = self._pods.report(with_volumes=True)  # without pods and PVCs, only the volumes name the members
+            # Without pods and PVCs, only the PersistentVolumes identify the members.
+            report = self._pods.report(with_volumes=True)
             self._gate.hold(recovery_id=self.visit.recovery_id, report=report, scales_up=True, until=until)
             self._gate.stop(self._name, until=until)
 
@@ -434,7 +451,7 @@ class PodService(EtcdService):
     def lift_fence(self) -> tuple[str, ...]:
         return ()
 
-    def writer_log(self, name: str) -> tuple[str, ...]:  # noqa: ARG002 - there are none
+    def writer_log(self, name: str) -> tuple[str, ...]:  # noqa: ARG002 - this platform has no known writers
         return ()
 
     def restart_kubelet(self) -> bool:
@@ -445,11 +462,13 @@ class PodService(EtcdService):
             pod = self.report.pods.get(self._name)
             if pod is not None and not is_gated(pod):
                 self.refuse_loss()
-            held = self._gate.hold(recovery_id=self.visit.recovery_id, report=self.report, until=self.visit.until)
+            statefulset = self._gate.hold(
+                recovery_id=self.visit.recovery_id, report=self.report, until=self.visit.until
+            )
             self._gate.stop(self._name, until=self.visit.until)
         # A volume from an earlier installation may be readable only after fsGroup is applied.
         self._keeper.writes = True
-        return self._name in held.notes["ran"][self.visit.recovery_id]
+        return self._name in statefulset.notes["ran"][self.visit.recovery_id]
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
         settings, launch = self._setup()
@@ -464,13 +483,13 @@ class PodService(EtcdService):
         self.refuse_loss()
         until = self.visit.until
         gate = self._gate
-        joining = settings.joining(joins) if joins is not None else None
+        join_settings = settings.joining(joins) if joins is not None else None
         with as_node_errors(self._name):
             statefulset = gate.hold(recovery_id=self.visit.recovery_id, report=self.report, scales_up=True, until=until)
-            gate.stop(self._name, until=until)  # which also ends the pause of a CrashLoopBackOff
-            if changed := _started_with(statefulset, joining, flags=settings.arguments):
-                gate.make_anew(self._name, changed, until=until)
-            # A volume is attached to one node at a time, and the pod may be given another one.
+            gate.stop(self._name, until=until)  # also resets the CrashLoopBackOff delay
+            if overrides := _started_with(statefulset, join_settings, flags=settings.arguments):
+                gate.make_anew(self._name, overrides, until=until)
+            # A volume attaches to one node at a time, and the etcd pod may be scheduled on a different node.
             self._keeper.close()
             gate.wait(lambda: not delete_keepers(self._pods, member=self._name), "the utility pod to terminate", until)
             gate.start(self._name, until=until)
@@ -483,9 +502,10 @@ class PodService(EtcdService):
 
 
 class Gate:
-    """The hold of one set. All nodes share its template, which is changed by one of them at a time.
+    """Stops and starts the pods of one StatefulSet by adding and removing a scheduling gate.
 
-    `until` is a moment of the monotonic clock. All calls raise KubernetesError, NodeFault and Cancelled.
+    All members share the pod template, so a lock serializes changes to it. `until` is a deadline on the monotonic
+    clock. Methods can raise KubernetesError, NodeFault or Cancelled.
     """
 
     def __init__(self, pods: StatefulSetApi, cancellation: Cancellation) -> None:
@@ -496,56 +516,68 @@ class Gate:
     def hold(
         self, *, recovery_id: str = "", report: StatefulSetReport | None = None, scales_up: bool = False, until: float
     ) -> StatefulSet:
-        """Return the set once its controller makes pods behind the gate only.
+        """Add the gate to the pod template, and return the StatefulSet after its controller has observed the change.
 
-        The first call of a recovery notes which pods of the `report` were meant to run. `scales_up`: a set that was
-        scaled to 0 gets a pod for each of its members.
+        The first call of a recovery records which members in `report` were supposed to be running. If `scales_up` is
+        true, a StatefulSet that was scaled to zero gets one replica per member.
         """
 
-        def held(found: StatefulSet) -> Document:
-            if not found.is_held:
+        def build_patch(statefulset: StatefulSet) -> Document:
+            if not statefulset.is_held:
                 self.pods.need_gates()
-            notes = {"updateStrategy": found.spec.get("updateStrategy"), "ran": {}, **found.notes}
+            notes = {"updateStrategy": statefulset.spec.get("updateStrategy"), "ran": {}, **statefulset.notes}
             if report is not None and recovery_id not in notes["ran"]:
                 waiting = {name for name, pod in report.pods.items() if is_gated(pod)}
-                ran = [name for name in report.members if found.replicas and name not in waiting]
-                notes["ran"] = {**notes["ran"], recovery_id: ran}
-            replicas = len(report.members) if report is not None and scales_up else found.replicas
-            is_done = found.is_held and found.spec["updateStrategy"]["type"] == "OnDelete" and found.notes == notes
-            if is_done and replicas == found.replicas and not annotation(found.spec["template"]).get("container"):
+                running_members = [name for name in report.members if statefulset.replicas and name not in waiting]
+                notes["ran"] = {**notes["ran"], recovery_id: running_members}
+
+            replicas = len(report.members) if report is not None and scales_up else statefulset.replicas
+            is_done = (
+                statefulset.is_held
+                and statefulset.spec["updateStrategy"]["type"] == "OnDelete"
+                and statefulset.notes == notes
+            )
+            if (
+                is_done
+                and replicas == statefulset.replicas
+                and not annotation(statefulset.spec["template"]).get("container")
+            ):
                 return {}
             strategy = {"type": "OnDelete", "rollingUpdate": None}
-            spec = {"updateStrategy": strategy, "template": _template(found, is_held=True), "replicas": replicas}
+            spec = {"updateStrategy": strategy, "template": _template(statefulset, is_held=True), "replicas": replicas}
             return {"metadata": {"annotations": {GATE: json.dumps(notes)}}, "spec": spec}
 
-        return self._change(held, until=until)
+        return self._change(build_patch, until=until)
 
     def stop(self, name: str, *, until: float) -> None:
-        """Return once this pod of a held set waits behind the gate, with its claims; a set that is scaled to 0 has none."""
+        """Replace the pod with a gated pod, and wait until that pod and its PVCs exist.
+
+        The pod template must already have the gate. If the StatefulSet is scaled to zero, wait until the pod is gone.
+        """
         self._replace(name, is_right=is_gated, until=until)
 
     def make_anew(self, name: str, changed: Document, *, until: float) -> None:
-        """Replace a pod behind the gate by one in which these fields of etcd's container differ from the template's."""
+        """Recreate a gated pod with `overrides` applied to the fields of its etcd container."""
 
-        def joining(found: StatefulSet) -> Document:
-            return {"spec": {"template": _template(found, is_held=True, changed=changed)}}
+        def build_patch(statefulset: StatefulSet) -> Document:
+            return {"spec": {"template": _template(statefulset, is_held=True, changed=changed)}}
 
         with self._turn:
-            wanted = self._change(joining, until=until).document["status"]["updateRevision"]
-            self._replace(name, is_right=lambda pod: pod["metadata"]["labels"].get(_REVISION) == wanted, until=until)
+            revision = self._change(build_patch, until=until).document["status"]["updateRevision"]
+            self._replace(name, is_right=lambda pod: pod["metadata"]["labels"].get(_REVISION) == revision, until=until)
             self.hold(until=until)
 
     def start(self, name: str, *, until: float) -> None:
-        """Take the gate from a pod, and return once the kubelet has started its etcd."""
+        """Remove the gate from a pod, and wait until the kubelet has started its etcd container."""
         self._open(name)
         container = self._need_set().container["name"]
 
         def has_started() -> bool:
             pod = self.pods.find("pods", name) or {}
             statuses = [
-                each for each in pod.get("status", {}).get("containerStatuses", ()) if each["name"] == container
+                status for status in pod.get("status", {}).get("containerStatuses", ()) if status["name"] == container
             ]
-            return any("waiting" not in each["state"] or each.get("lastState") for each in statuses)
+            return any("waiting" not in status["state"] or status.get("lastState") for status in statuses)
 
         try:
             self.wait(has_started, f"pod {name} to start", until)
@@ -557,7 +589,10 @@ class Gate:
             raise
 
     def release(self, *, starts_waiting: bool, until: float) -> tuple[str, ...]:
-        """Give the set its own template and strategy back, unless pods wait behind the gate; return their names."""
+        """Restore the original pod template and update strategy, and return the names of the gated pods.
+
+        If any pod is gated, nothing is changed unless `starts_waiting` is true.
+        """
         report = self.pods.report(with_volumes=False)
         if report.statefulset is None:
             return ()
@@ -566,42 +601,46 @@ class Gate:
             return waiting
         if not (waiting or report.statefulset.is_held or report.statefulset.notes):
             return ()
-        own = self._change(lambda found: {"spec": {"template": _template(found, is_held=False)}}, until=until)
-        revision = own.document["status"]["updateRevision"]
-        updated = 0
+
+        restored = self._change(
+            lambda statefulset: {"spec": {"template": _template(statefulset, is_held=False)}}, until=until
+        )
+        revision = restored.document["status"]["updateRevision"]
+        updated_count = 0
         for name, pod in self.pods.report(with_volumes=False).pods.items():
-            # One that was made of a template which has been edited since is the set's to replace.
-            is_alike = annotation(pod).get("template") == _digest(own)
-            labels = {_REVISION: revision} if is_alike else {}
+            # If the template was edited after the pod was created, let the controller replace the pod.
+            has_current_template = annotation(pod).get("template") == _digest(restored)
+            labels = {_REVISION: revision} if has_current_template else {}
             with suppress(ResourceMissing):
                 self.change_pod(name, {"metadata": {"labels": labels, "annotations": {GATE: None}}})
                 self._open(name)
-                is_updated = is_alike or pod["metadata"]["labels"].get(_REVISION) == revision
-                updated += is_updated and "deletionTimestamp" not in pod["metadata"]
+                is_updated = has_current_template or pod["metadata"]["labels"].get(_REVISION) == revision
+                if is_updated and "deletionTimestamp" not in pod["metadata"]:
+                    updated_count += 1
 
-        def has_seen_labels() -> bool:
-            return bool(self._need_set().document["status"].get("updatedReplicas", 0) >= updated)
+        def has_observed_labels() -> bool:
+            return bool(self._need_set().document["status"].get("updatedReplicas", 0) >= updated_count)
 
         self.wait(
-            has_seen_labels,
+            has_observed_labels,
             "the StatefulSet to report its pods as up to date (status.updatedReplicas)",
             until,
             is_cancelled=False,
         )
 
-        def as_before(found: StatefulSet) -> Document:
-            strategy = found.notes.get("updateStrategy")
+        def build_restore_patch(statefulset: StatefulSet) -> Document:
+            strategy = statefulset.notes.get("updateStrategy")
             return {"metadata": {"annotations": {GATE: None}}, "spec": {"updateStrategy": strategy} if strategy else {}}
 
-        self._change(as_before, until=until)
+        self._change(build_restore_patch, until=until)
         return waiting
 
     def change_pod(self, name: str, change: Document) -> None:
         self.pods.api.merge(self.pods.path_of("pods", name), change)
 
     def wait(self, ask: Callable[[], Found | None], awaited: str, until: float, *, is_cancelled: bool = True) -> Found:
-        """Return the first answer that is one. `is_cancelled`: a request to stop ends the wait."""
-        while not (found := ask()):
+        """Call `poll` until it returns a truthy value, and return that value. Raises NodeFault on timeout."""
+        while not (result := ask()):
             if time.monotonic() >= until:
                 next_step = hint(
                     "Check the events for the cause:",
@@ -617,60 +656,65 @@ class Gate:
             if is_cancelled:
                 raise_if_cancelled(self._cancellation)
             time.sleep(LOOK_EVERY_SECONDS)
-        return found
+        return result
 
     def _need_set(self) -> StatefulSet:
-        found = self.pods.statefulset()
-        if found is None:
+        statefulset = self.pods.statefulset()
+        if statefulset is None:
             raise NodeFault(
                 "the StatefulSet does not exist",
                 subject=str(self.pods),
                 next_step="Apply the StatefulSet's manifests again.",
             )
-        return found
+        return statefulset
 
-    def _change(self, make: Callable[[StatefulSet], Document], *, until: float) -> StatefulSet:
-        """Merge what `make` returns into the set that it was given, and return the set once its controller has seen that."""
+    def _change(self, build_patch: Callable[[StatefulSet], Document], *, until: float) -> StatefulSet:
+        """Apply a merge patch, and return the StatefulSet after its controller has observed the change.
+
+        `build_patch` receives the current StatefulSet and is called again after each conflict.
+        """
         with self._turn:
-            for left in reversed(range(_CONFLICTS)):
-                found = self._need_set()
-                if not (change := make(found)):
+            for attempts_left in reversed(range(_CONFLICTS)):
+                statefulset = self._need_set()
+                if not (patch := build_patch(statefulset)):
                     break
-                version = {"resourceVersion": found.document["metadata"]["resourceVersion"]}
+                version = {"resourceVersion": statefulset.document["metadata"]["resourceVersion"]}
                 try:
-                    self.pods.api.merge(self.pods.path, {**change, "metadata": change.get("metadata", {}) | version})
+                    self.pods.api.merge(self.pods.path, {**patch, "metadata": patch.get("metadata", {}) | version})
                     break
-                except ResourceConflict:  # its controller writes the status with each change of a pod
-                    if not left:
+                except ResourceConflict:  # the controller updates the status whenever a pod changes
+                    if not attempts_left:
                         raise
 
-            def when_seen() -> StatefulSet | None:
-                now = self._need_set()
-                seen = now.document.get("status", {}).get("observedGeneration", 0)
-                return now if seen >= now.document["metadata"]["generation"] else None
+            def get_if_observed() -> StatefulSet | None:
+                current = self._need_set()
+                observed_generation = current.document.get("status", {}).get("observedGeneration", 0)
+                return current if observed_generation >= current.document["metadata"]["generation"] else None
 
-            return self.wait(when_seen, "the StatefulSet controller to observe the change", until, is_cancelled=False)
+            return self.wait(
+                get_if_observed, "the StatefulSet controller to observe the change", until, is_cancelled=False
+            )
 
     def _replace(self, name: str, *, is_right: Callable[[Document], bool], until: float) -> None:
         def is_done() -> bool:
             pod = self.pods.find("pods", name)
-            found = self._need_set()
-            if name not in map(found.pod_name, range(found.replicas)):
+            statefulset = self._need_set()
+            if name not in map(statefulset.pod_name, range(statefulset.replicas)):
                 return pod is None
-            if not found.is_held:
+            if not statefulset.is_held:
                 raise NodeFault(
                     "the etcd-dr scheduling gate was removed from the pod template",
                     subject=str(self.pods),
                     next_step="Pause any controller or tool that modifies the StatefulSet, then run the same "
                     "command again. See `etcd-dr docs pause-statefulset-owners`.",
                 )
-            with suppress(ResourceConflict, ResourceMissing):  # the set's controller was quicker
+            with suppress(ResourceConflict, ResourceMissing):  # the StatefulSet controller acted first
                 if pod is None:
-                    self._make(name, found)
+                    self._make(name, statefulset)
                 elif "deletionTimestamp" in pod["metadata"]:
                     return False
                 elif is_right(pod):
-                    self._make_claims(name, found)
+                    self._make_claims(name, statefulset)
                     return True
                 else:
                     self.pods.api.delete(self.pods.path_of("pods", name), uid=pod["metadata"]["uid"])
@@ -688,18 +732,18 @@ class Gate:
                 )
             raise
 
-    def _make(self, name: str, found: StatefulSet) -> None:
-        template = found.spec["template"]
-        claims = found.claims_of(name)
+    def _make(self, name: str, statefulset: StatefulSet) -> None:
+        template = statefulset.spec["template"]
+        claims = statefulset.claims_of(name)
         labels = {
             **template["metadata"].get("labels", {}),
             "statefulset.kubernetes.io/pod-name": name,
             "apps.kubernetes.io/pod-index": name.rpartition("-")[2],
-            _REVISION: found.document["status"]["updateRevision"],
+            _REVISION: statefulset.document["status"]["updateRevision"],
         }
         volumes = [{"name": volume, "persistentVolumeClaim": {"claimName": claim}} for volume, claim in claims.items()]
         volumes += [volume for volume in template["spec"].get("volumes") or () if volume["name"] not in claims]
-        owners = [{**found.as_owner, "controller": True}]
+        owners = [{**statefulset.as_owner, "controller": True}]
         pod = {
             "apiVersion": "v1",
             "kind": "Pod",
@@ -707,73 +751,77 @@ class Gate:
             "spec": {
                 **template["spec"],
                 "hostname": name,
-                "subdomain": found.spec.get("serviceName"),
+                "subdomain": statefulset.spec.get("serviceName"),
                 "volumes": volumes,
             },
         }
         self.pods.api.create(self.pods.path_of("pods"), pod)
 
-    def _make_claims(self, name: str, found: StatefulSet) -> None:
-        for template in found.spec.get("volumeClaimTemplates") or ():
-            said = template["metadata"]
-            claim = f"{template['metadata']['name']}-{name}"
-            if self.pods.find("persistentvolumeclaims", claim) is None:
-                labels = {**said.get("labels", {}), **found.spec["selector"].get("matchLabels", {})}
-                metadata = {"name": claim, "labels": labels, "annotations": said.get("annotations")}
-                made = {
+    def _make_claims(self, name: str, statefulset: StatefulSet) -> None:
+        for template in statefulset.spec.get("volumeClaimTemplates") or ():
+            template_metadata = template["metadata"]
+            pvc_name = f"{template['metadata']['name']}-{name}"
+            if self.pods.find("persistentvolumeclaims", pvc_name) is None:
+                labels = {**template_metadata.get("labels", {}), **statefulset.spec["selector"].get("matchLabels", {})}
+                metadata = {"name": pvc_name, "labels": labels, "annotations": template_metadata.get("annotations")}
+                pvc = {
                     "apiVersion": "v1",
                     "kind": "PersistentVolumeClaim",
                     "metadata": metadata,
                     "spec": template["spec"],
                 }
-                self.pods.api.create(self.pods.path_of("persistentvolumeclaims"), made)
+                self.pods.api.create(self.pods.path_of("persistentvolumeclaims"), pvc)
 
     def _open(self, name: str) -> None:
         pod = self.pods.api.get(self.pods.path_of("pods", name))
         if is_gated(pod):
-            others = [gate for gate in pod["spec"]["schedulingGates"] if gate["name"] != GATE]
+            other_gates = [gate for gate in pod["spec"]["schedulingGates"] if gate["name"] != GATE]
             metadata = {"uid": pod["metadata"]["uid"], "annotations": {_LAST_LOG: None}}
-            self.change_pod(name, {"metadata": metadata, "spec": {"schedulingGates": others or None}})
+            self.change_pod(name, {"metadata": metadata, "spec": {"schedulingGates": other_gates or None}})
 
 
-def _started_with(found: StatefulSet, joining: Joining | None, *, flags: Sequence[str] = ()) -> Document:
-    """Return the fields of etcd's container that differ from the template's when a recovery starts it.
+def _started_with(statefulset: StatefulSet, join_settings: Joining | None, *, flags: Sequence[str] = ()) -> Document:
+    """Return the fields of the etcd container to override when a recovery starts the pod.
 
-    Bitnami's script is left out: it removes a learner that has no data yet, and the data of a member that it takes for
-    removed (libetcd.sh, etcd_initialize). etcd reads the same variables without it, and gets the `flags` that the
-    script would pass.
+    The overrides bypass Bitnami's startup script. That script removes a learner that has no data yet, and deletes the
+    data of a member that it considers removed (libetcd.sh, etcd_initialize). etcd still reads the same environment
+    variables, and it receives the `flags` that the script would have passed.
     """
-    etcd = found.container
-    changed: dict[str, Any] = {}
-    if found.has_bitnami_script:
-        changed["command"] = ["etcd", *flags]
-    if joining is None:
-        return changed
-    variables = dict(joining.environment)
+    etcd = statefulset.container
+    overrides: dict[str, Any] = {}
+    if statefulset.has_bitnami_script:
+        overrides["command"] = ["etcd", *flags]
+    if join_settings is None:
+        return overrides
+    variables = dict(join_settings.environment)
     if etcd.get("command") or etcd.get("args"):
-        changed["args"] = [*(etcd.get("args") or ()), *joining.flags]  # the last flag counts
-    else:  # arguments would take the place of the image's own command
-        variables |= {variable(name): value for name, value in parse_flags(joining.flags).items()}
-    kept = [entry for entry in etcd.get("env") or () if entry["name"] not in variables]
-    return changed | {"env": [*kept, *({"name": name, "value": value} for name, value in variables.items())]}
+        # If a flag is repeated, the last value wins.
+        overrides["args"] = [*(etcd.get("args") or ()), *join_settings.flags]
+    else:  # setting `args` would replace the image's default command
+        variables |= {variable(name): value for name, value in parse_flags(join_settings.flags).items()}
+    unchanged_env = [entry for entry in etcd.get("env") or () if entry["name"] not in variables]
+    return overrides | {"env": [*unchanged_env, *({"name": name, "value": value} for name, value in variables.items())]}
 
 
-def _template(found: StatefulSet, *, is_held: bool, changed: Document | None = None) -> Document:
-    """Return the merge patch that gives the set its own template, with or without the gate and `changed` fields of etcd."""
-    template = found.template
-    etcd = found.container_in(template)
+def _template(statefulset: StatefulSet, *, is_held: bool, changed: Document | None = None) -> Document:
+    """Return a merge patch that resets the pod template, optionally adding the gate and etcd container overrides."""
+    template = statefulset.template
+    etcd = statefulset.container_in(template)
     spec = template["spec"]
-    note: dict[str, Any] = {"template": _digest(found)}
+    note: dict[str, Any] = {"template": _digest(statefulset)}
     if changed:
         note["container"] = {name: etcd.get(name) for name in changed}
         etcd |= changed
-    gates = [*spec["schedulingGates"], *([{"name": GATE}] if is_held else [])]
+
+    gates = list(spec["schedulingGates"])
+    if is_held:
+        gates.append({"name": GATE})
     return {
         "metadata": {"annotations": {GATE: json.dumps(note) if is_held else None}},
         "spec": {"schedulingGates": gates or None, "containers": spec["containers"]},
     }
 
 
-def _digest(found: StatefulSet) -> str:
-    """Return what tells the set's own template from another one."""
-    return hashlib.sha256(json.dumps(found.template, sort_keys=True).encode()).hexdigest()[:16]
+def _digest(statefulset: StatefulSet) -> str:
+    """Return a hash of the pod template, excluding any changes that etcd-dr made to it."""
+    return hashlib.sha256(json.dumps(statefulset.template, sort_keys=True).encode()).hexdigest()[:16]

@@ -1,24 +1,24 @@
-"""The POSIX shell that runs on nodes: sh, coreutils and tar are enough, busybox's among them.
+"""POSIX shell scripts that run on nodes. They require only sh, coreutils and tar, or their BusyBox equivalents.
 
-- What cannot be looked at is never taken for what does not exist.
-- A rename is the last thing that happens, so a script that was cut off changed nothing or everything.
-- Two scripts on one directory take turns where the node has flock(1); for twenty seconds only, because one whose
-  command is gone may wait for its stream until TCP gives up.
+- An unreadable path is never treated as missing.
+- Changes are committed by a final rename, so an interrupted script takes effect either completely or not at all.
+- If flock(1) is available, scripts that use the same directory are serialized. They wait at most 20 s for the lock,
+  because a script orphaned by a killed command may block on its input until TCP times out.
 
-Names in the data scripts:
-    d          the data directory, links resolved. It stays, with what else lies in it: etcd's --config-file, certificates
-    member     `d/member`, which is all that etcd writes, and what is renamed
-    kept       `d` with `.etcd-dr-<recovery id>` after it, and `tail` is `/member`: where the old one goes. Where `d` is a
-               disk of its own it stays on it: then that is the new name of `member` itself, and `tail` is empty
-    aside      both together
-    partial    where new data is streamed to before it is renamed; the only thing that is ever removed. Every attempt
-               has one of its own, and one that is removed is renamed first: what a command that was killed left running
-               on the node can then only fail, or finish with what it has whole
-    fetched    a partial directory into which the node itself has fetched the snapshot; it outlasts an attempt
-    w          the WAL directory where it lies apart from `member`, else empty; `w_aside` and `w_partial` likewise
-    mark       a file in the member and WAL directories that this recovery placed: it tells them from others.
-               etcd never looks into `member` for names it does not know, and skips `*.tmp` beside its WAL
-               (etcdmain/etcd.go, identifyDataDirOrDie; wal/util.go, checkWalNames).
+The data scripts take DATA_DIR, WAL_DIR and RECOVERY_ID as their first arguments, and use these variables:
+
+- `d` is the data directory with symlinks resolved. It is not moved, because it may also contain etcd's --config-file or
+  certificates.
+- `member` is `$d/member`. It contains everything that etcd writes, and it is the directory that gets renamed.
+- `aside` (`$kept$tail`) is the destination for the old data. Normally, `kept` is `$d.etcd-dr-<recovery id>` and `tail`
+  is `/member`. If `d` is a separate file system, `kept` is `$member.etcd-dr-<recovery id>` and `tail` is empty.
+- `partial` is the staging directory for new data. Only staged data is ever deleted. Each attempt has its own directory,
+  which is renamed before deletion, so an orphaned script either fails or installs complete data.
+- `fetched` is a staging directory for a snapshot that the node downloads. It is kept between attempts.
+- `w` is the WAL directory if it is outside `member`, and empty otherwise. `w_aside` and `w_partial` correspond to
+  `aside` and `partial`.
+- `mark` is a marker file in the member and WAL directories that this recovery installed. etcd ignores unknown files in
+  `member` and `*.tmp` files in the WAL directory (etcdmain/etcd.go, identifyDataDirOrDie; wal/util.go, checkWalNames).
 """
 
 from __future__ import annotations
@@ -31,8 +31,10 @@ IS_ABSENT = 12
 STILL_RUNS = 13
 
 OWN_LINES = """grep -v 'rejected connection' | tail -n "$2\""""
-"""Cuts a log to $2 lines without what etcd says of others' certificates: that is dozens of lines a second when they
-have expired, and leaves no room for its own reason."""
+"""A pipeline that drops "rejected connection" messages from a log and keeps the last $2 lines.
+
+If client or peer certificates have expired, etcd logs dozens of these messages per second, hiding other errors.
+"""
 
 JOURNAL = r"""
 journal() {
@@ -40,8 +42,11 @@ journal() {
     sed 's/^\([^ ]*T[^ ]*\) [^ ]* [^ ]*: /\1 /'
 }
 """
-"""`journal UNIT LINES` prints the end of its journal, and before each line when it came, as container runtimes do in
-their files: programs' own times lack a year or a zone. The names of the machine and of the program are left out."""
+"""Defines the shell function `journal UNIT LINE_COUNT`, which prints the tail of a unit's journal.
+
+As in container logs, each line starts with a full timestamp, because the program's own timestamps may lack a year or
+time zone. Host and program names are removed.
+"""
 
 PREAMBLE = """\
 set -eu
@@ -55,8 +60,12 @@ seconds_left() { read -r now _ < /proc/uptime; left=$((end - ${now%.*})); }
 bounded() { if command -v timeout >/dev/null 2>&1; then timeout "${seconds:-10}" "$@"; else "$@"; fi; }
 wait_seconds() { end=0; seconds_left; end=$(($1 - left)); }
 """
-# What may hang by itself, as a container runtime does, is run under `bounded`. A script that waits begins with `wait_seconds N`; `seconds_left` then sets `left`. How long a pause with all that is asked in
-# between takes depends on the node, so pauses are not counted.
+"""Shell options and helper functions that precede every script.
+
+Use `bounded` for commands that may hang, such as container runtime calls. A polling script starts with
+`wait_seconds N`, and calls `seconds_left` to store the remaining time in `left`. These functions read the clock
+instead of counting iterations, because the duration of an iteration depends on the node.
+"""
 
 _PLACES = """\
 resolved() { readlink -f -- "$1" 2>/dev/null || printf '%s\\n' "$1"; }
@@ -68,7 +77,7 @@ is_mount() {
 }
 is_disk() {
   if is_mount "$1"; then return 0; fi
-  [ -e "$1" ] && [ "$(stat -c %d -- "$1")" != "$(stat -c %d -- "$1/..")" ]  # a subvolume of btrfs
+  [ -e "$1" ] && [ "$(stat -c %d -- "$1")" != "$(stat -c %d -- "$1/..")" ]  # detects a btrfs subvolume
 }
 mkdir_like() {
   if [ -e "$1" ]; then return 0; fi
@@ -106,7 +115,7 @@ if command -v flock >/dev/null 2>&1 && [ -d "${d%/*}/" ]; then
   exec 9< "${d%/*}/"
   flock -w 20 9 || true
 fi
-# A recovery that an earlier release began renamed the whole directory. What is no member's goes back to where etcd looks for it.
+# A recovery started by an older release renamed the entire directory. Move everything except the member data back.
 if [ -n "$tail" ] && [ -d "$kept" ]; then
   mkdir_like "$d" "$kept"
   case $w in "$d"/*)
@@ -118,8 +127,11 @@ if [ -n "$tail" ] && [ -d "$kept" ]; then
 fi
 """
 
-# A survivor's old data is put back to be read again where a recovery goes on without its copy. Then what that recovery had
-# placed comes back into its place, or etcd would be started on an empty directory.
+# Moves the member's data aside and prints its new location.
+#
+# If a recovery resumes without its copy of a survivor's data, it temporarily restores the old data to read it again.
+# This script then reinstates the data that the recovery had installed, so that etcd does not start on an empty
+# directory.
 SET_ASIDE = (
     _PLACES
     + """\
@@ -133,7 +145,7 @@ if [ -n "$w" ] && [ -e "$w" ] && [ ! -e "$w_aside" ] && ! is_ours "$w"; then
   come_back "$w" "$w_aside-abandoned"
 fi
 if [ -e "$member" ] || { [ -n "$tail" ] && [ -e "$d" ]; }; then
-  if [ -n "$tail" ]; then mkdir_like "$kept" "$d"; fi  # which tells that there was a directory
+  if [ -n "$tail" ]; then mkdir_like "$kept" "$d"; fi  # records that the data directory existed
   if [ -e "$member" ]; then mv -- "$member" "$aside"; fi
   come_back "$member" "$kept-abandoned$tail"
   settle "$d" "$(dirname -- "$aside")" "$(dirname -- "$kept")"
@@ -153,7 +165,7 @@ if [ -n "$w" ] && [ -e "$w" ] && ! is_ours "$w"; then
 fi
 """
 
-# Answers: nothing on standard output where the data is in place already; else the free bytes and the partial name.
+# Prints the free disk space and the staging path, or nothing if the data is already installed.
 PREPARE_PLACE = (
     _PLACES
     + _MAKE_WAY
@@ -165,7 +177,8 @@ printf '%s\\n' "$partial"
 """
 )
 
-# Answers as PREPARE_PLACE; else the name of `fetched`, and `whole` where an earlier attempt has filled it.
+# Prints the download directory, followed by `whole` if an earlier attempt completed the download. Prints nothing if the
+# data is already installed.
 PREPARE_FETCH = (
     _PLACES
     + _MAKE_WAY
@@ -184,7 +197,8 @@ if [ -n "$w" ]; then w_partial=$w_partial-$6; fi
 trap 'rm -rf -- "$partial" ${w_partial:+"$w_partial"}' EXIT
 """
 
-# SELinux' policies often have no rule for the directory, so restorecon(8) is for data that has no predecessor.
+# Renames the staged data into place. SELinux labels are copied from the old data if possible. restorecon(8) is only a
+# fallback, because policies often have no rule for the directory.
 _COMMIT = """\
 if is_ours "$member"; then exit 0; fi
 for old in "$aside" "$w_aside"; do
@@ -220,7 +234,7 @@ if [ -n "$w" ]; then
   if [ -e "$w" ]; then rmdir -- "$w"; fi
   mv -- "$w_partial" "$w"
 fi
-if [ ! -e "$aside" ]; then rmdir -- "$d" 2>/dev/null || true; fi  # nobody knows who made an empty one
+if [ ! -e "$aside" ]; then rmdir -- "$d" 2>/dev/null || true; fi  # an empty directory may have the wrong owner
 if [ -e "$d" ]; then
   chmod -- "$mode" "$partial/member"
   mv -- "$partial/member" "$member"
@@ -234,13 +248,14 @@ if [ -z "$is_labelled" ]; then restorecon -R -- "$d" >/dev/null 2>&1 || true; fi
 """
 
 DIGESTS = "etcd-dr-digests"
-"""The last member of a streamed archive: SHA-256 of every file before it, as sha256sum(1) checks them."""
+"""The last file in a streamed archive. It lists the digests of the data files in sha256sum(1) format."""
 SIZES = "etcd-dr-sizes"
-"""Lines of size and name: files that end in zeros come without them, and are given their length there."""
+"""The archive file with a `SIZE NAME` line for each file that was sent without its trailing zeros."""
 PIECE = "etcd-dr-piece-"
-"""With the number of a block behind it: bytes of the database from there on, which the fetched snapshot has not."""
+"""The name prefix of archive files that contain changed database blocks. The first block number follows it."""
 
-# With $7 and $8, the sizes of the database and of a block, the archive has pieces in the place of the database.
+# Unpacks an archive from standard input, verifies it and installs it. If $7 (database size) and $8 (block size) are
+# set, the archive contains changed blocks to apply to the downloaded snapshot instead of a complete database.
 RECEIVE = (
     _PLACES
     + _OWN_PARTIAL
@@ -266,8 +281,8 @@ cd /
     + _COMMIT
 )
 
-# On one file system nothing is copied: both names lead to the same files, and nothing builds on the source's once etcd
-# has started on these.
+# Installs the local directory $7, using hard links if it is on the same file system. This is safe because the source is
+# not used again after etcd starts.
 COPY_HERE = (
     _PLACES
     + _OWN_PARTIAL
@@ -308,8 +323,9 @@ settle "$(dirname -- "$kept")"
 """
 )
 
-# The names are paths from the root, so that unpacking at / puts everything where it was. etcd keeps the next file of its log
-# ready, 64 MB of zeros under the name 0.tmp or 1.tmp. The tar of some busyboxes, Debian's for one, has no --exclude.
+# Writes a tar archive whose paths are relative to /, so that extracting it there restores the original layout. It skips
+# 0.tmp and 1.tmp, which are 64 MB of zeros that etcd preallocates for the next WAL file. `find` does the filtering
+# because some BusyBox builds, including Debian's, lack `tar --exclude`.
 EXPORT = f"""\
 d=$(readlink -f -- "$1")
 if [ ! -d "$d" ]; then exit {IS_ABSENT}; fi
@@ -339,7 +355,7 @@ if [ ! -e "$1" ]; then exit {IS_ABSENT}; fi
 head -c "$2" -- "$1"
 """
 
-# A link never replaces: the file appears whole, or the one that is there stays.
+# Creates a file atomically. Unlike a rename, a hard link never overwrites an existing file.
 PUT_FILE = f"""\
 if [ -e "$1" ] || [ -L "$1" ]; then cat > /dev/null; exit {IS_THERE}; fi
 mkdir -p -- "$(dirname -- "$1")"
@@ -352,7 +368,8 @@ settle "$part"
 ln -- "$part" "$1" 2>/dev/null || exit {IS_THERE}
 """
 
-# The old one has both names until the new one takes the first. One that is neither was written by somebody since.
+# Replaces a file atomically after linking the original to a backup name. Fails if the current file matches neither the
+# backup nor the new contents, because someone else has then modified it.
 REPLACE_FILE = f"""\
 same() {{ [ "$(sha256sum < "$1")" = "$(sha256sum < "$2")" ]; }}
 aside=$1.etcd-dr-$3 part=$1.etcd-dr-part.$$
@@ -391,7 +408,7 @@ mv -- "$aside" "$1"
 settle "$(dirname -- "$1")"
 """
 
-# For our own notes and copies: the file is replaced whole.
+# Overwrites a file atomically without a backup. Use this only for files that etcd-dr owns.
 WRITE_FILE = """\
 mkdir -p -- "$(dirname -- "$1")"
 cat > "$1.etcd-dr-part"
@@ -403,9 +420,9 @@ settle "$(dirname -- "$1")"
 
 
 FIND = """\
-# Prints the processes whose program is called $1; with $2 (NAME=VALUE), only those that are started with that flag. A
-# process that ended and was not waited for has no command line, so it does not count. Starting tr for every process of
-# a busy node would take a second: the kernel's short name (15 bytes) is looked at first.
+# Print the IDs of the processes that run program $1. If $2 (NAME=VALUE) is set, they must also have that flag.
+# Zombies have no command line, so they never match. The 15-byte name in comm is compared first, because running tr
+# for every process takes about a second on a busy node.
 find_process() {
   short=$(printf %.15s "$1") flag=${2%%=*} value=${2#*=}
   for entry in /proc/[0-9]*; do
@@ -438,7 +455,7 @@ $value
 }
 """
 
-# For each program and its flag, or nothing: prints the uid that it runs as, or a dash where it does not run.
+# Prints the user ID of each process, or `-` if it is not running. Arguments: pairs of PROGRAM and FLAG (may be empty).
 FIND_PROCESSES = (
     FIND
     + """\
@@ -451,7 +468,7 @@ done
 """
 )
 
-# $1 program, $2 a flag or nothing: waits until it is there.
+# Waits until a matching process exists. Arguments: PROGRAM FLAG (may be empty).
 AWAIT_THERE = (
     FIND
     + f"""\
@@ -463,7 +480,7 @@ done
 """
 )
 
-# $1 a unit that is restarted where it is meant to run. systemd goes on with it when the time is over.
+# Restarts the unit $1 unless it is inactive. If the script times out, systemd continues the restart.
 RESTART_UNIT = f"""\
 case $(systemctl show -p ActiveState --value -- "$1" 2>/dev/null) in inactive|'') exit {IS_ABSENT} ;; esac
 seconds_left

@@ -1,9 +1,9 @@
 """SELinux levels for utility pods that mount the volume of an etcd pod.
 
-A pod without a configured level gets a random one. If the pod's PVC is not `readOnly` in `volumes`, the container runtime
-relabels the entire volume with that level, even for a read-only mount, and all other pods lose access to the volume
-(Kubernetes: pkg/kubelet/kubelet_pods.go, makeMounts; KEP-1710). A pod with a read-only PVC relabels nothing, but it can
-read the volume only if it has the volume's level. Levels have no effect on nodes without SELinux.
+A pod without a configured level gets a random one. If the pod's PVC is not `readOnly` in `volumes`, the container
+runtime relabels the entire volume with that level, even for a read-only mount, and all other pods lose access to the
+volume (Kubernetes: pkg/kubelet/kubelet_pods.go, makeMounts; KEP-1710). A pod with a read-only PVC relabels nothing, but
+it can read the volume only if it has the volume's level. Levels have no effect on nodes without SELinux.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ import hashlib
 import re
 from dataclasses import dataclass
 
-# The arguments are the mount points. The policy permits `stat` on a mount point that has a different level.
+# Prints the SELinux contexts of the process and of the given mount points. The policy permits `stat` on a mount point
+# that has a different level.
 READ_CONTEXTS = """\
 printf '%s\\n' "$(tr -d '\\000' 2>/dev/null < /proc/self/attr/current)"
 stat -c %C -- "$@" 2>/dev/null || true
@@ -23,7 +24,7 @@ _CATEGORIES = 1024
 
 @dataclass(frozen=True, slots=True)
 class Levels:
-    """The levels of a container's process and of its volumes. A level is empty if there is none or it is unreadable."""
+    """The SELinux levels of a container's process and volumes. A missing or unreadable level is an empty string."""
 
     process: str
     volume: str
@@ -41,7 +42,7 @@ class Levels:
 
 
 def stable_level(name: str) -> str:
-    """Return a level with two categories, like those of container runtimes, that is always the same for a name."""
+    """Derive a deterministic SELinux level from `name`, with two categories as container runtimes use."""
     number = int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
     half = _CATEGORIES // 2
     return f"s0:c{number % half},c{half + number // half % half}"

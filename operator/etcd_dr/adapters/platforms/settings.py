@@ -1,23 +1,22 @@
-"""etcd's settings, from its command line, its environment and its --config-file, and what makes it join a cluster.
+"""Parses etcd's flags, environment and --config-file, and computes the settings for joining a cluster.
 
-What etcd does with them:
-- Every flag can be given as ETCD_NAME_IN_CAPITALS (pkg/flags/flag.go). Given both ways etcd refuses to start
-  ("conflicting environment variable is shadowed", in 3.4 to 3.7), so a setting is changed where it was made.
-- A flag given twice counts as it was given last, and a switch takes no word after it (Go's flag package).
-- With --config-file everything else is ignored (etcdmain/config.go, parse), so a setting is changed in that file, and
-  what is set beside it misleads whoever reads it (`ignored`). Where that file was not read nothing is known, defaults
-  included.
-- Without data it looks at how it was told to find its cluster, and refuses two ways at once (embed/config.go,
-  Validate). What was right on its first day stays unseen until the data is lost.
-- --force-new-cluster makes a member of a larger cluster its only one, at every start (server/etcdserver/raft.go,
-  restartAsStandaloneNode): the others learn that they were removed, and end.
+This module relies on the following etcd behavior:
 
-Its --config-file:
-- Keys are the names of the flags. TLS has a section for clients and one for peers, in which the flags lack their
-  prefix (embed/config.go, configYAML and securityConfig). An empty file leaves everything at etcd's defaults.
-- It is read as etcd reads it, with yaml.v2 and then as JSON: the first document counts, `y` is true, a tab may follow
-  the colon, names are known in capitals too, and 12:30 is no number.
-- What could not be read is a `ConfigFault`, and never a file without settings: from those defaults would follow.
+- Every flag has an ETCD_* environment variable (pkg/flags/flag.go). etcd 3.4 to 3.7 fails to start if both are set
+  ("conflicting environment variable is shadowed"), so a setting must be changed in the form in which it was set.
+- The last value of a repeated flag wins, and a boolean flag does not consume the next argument (Go's flag package).
+- With --config-file, all other flags and variables are ignored (etcdmain/config.go, parse).
+- Bootstrap settings apply only if there is no data, and conflicting methods are rejected (embed/config.go, Validate).
+  Outdated bootstrap settings therefore go unnoticed until the data is lost.
+- --force-new-cluster removes all other members at every start, which causes them to exit (server/etcdserver/raft.go,
+  restartAsStandaloneNode).
+- Configuration file keys are flag names. TLS settings appear without their prefix in a client section and a peer
+  section (embed/config.go, configYAML and securityConfig).
+- The file is parsed with yaml.v2 and then as JSON. Only the first document is used, `y` is true, a tab may follow the
+  colon, keys are case-insensitive, and 12:30 is a string.
+
+An empty configuration file selects etcd's defaults. An unreadable file instead produces a `ConfigFault`, and all
+settings are then unknown.
 """
 
 from __future__ import annotations
@@ -33,8 +32,9 @@ from etcd_dr.domain.nodes.distributions import Server, server_with
 from etcd_dr.domain.nodes.etcd import ConfigFault, Launch, WrittenSettings, parse_flags
 from etcd_dr.domain.yaml_text import yaml_text
 
-# Prints what became of the file $1 on a line of its own, then its text. Below a directory that may not be entered nothing is
-# known to be missing. A recovery that an earlier release began has renamed the data directory with this file in it.
+# Prints a status line for the file $1, followed by its contents. A file under an inaccessible directory is reported as
+# `denied`, not `missing`. Renamed data directories are also searched, because a recovery started by an older release
+# may have moved the file along with the data.
 READ_CONFIG = """\
 if [ ! -e "$1" ]; then
   near=$1 moved=
@@ -71,14 +71,17 @@ _LEGACY_CHANGED = "# Changed by etcd-dr, so that this member could join. The fil
 _TAB_AFTER_NAME = re.compile(r"^([^\s#:]+:)[ ]*\t[ \t]*", re.MULTILINE)
 _CONFIG_FILE = "config-file"
 _FORCE = "force-new-cluster"
-# A line that starts etcd itself with all arguments, and so with the environment as well.
+# Matches a script line that runs etcd directly with "$@", which also passes on the environment.
 _PASSES_ON = re.compile(r'^\s*(exec\s+)?[^\s=]*etcd[^\s/=]*\s+(\S.*\s)?"\$@"\s*$', re.MULTILINE)
 _FIRST_DAY = {"discovery": "", "discovery-srv": "", "discovery-token": "", "discovery-endpoints": "", "proxy": "off"}
-"""What keeps a start without data from joining the members that it is given, and the value that ends it."""
-_YES, _NO = ("1", "t", "T", "true", "TRUE", "True"), ("0", "f", "F", "false", "FALSE", "False")  # strconv.ParseBool
+"""The bootstrap settings that prevent a new member from joining, mapped to the values that disable them."""
+# The values that Go's strconv.ParseBool accepts.
+_YES = ("1", "t", "T", "true", "TRUE", "True")
+_NO = ("0", "f", "F", "false", "FALSE", "False")
 _DEFAULT_CLIENT_URL = "http://localhost:2379"
 _DEFAULT_PEER_URL = "http://localhost:2380"
-# Of 3.4 to 3.7 alike (embed/config.go, NewConfig). What is not here has no default, or another one in another release.
+# Defaults shared by etcd 3.4 to 3.7 (embed/config.go, NewConfig). Other settings have no default common to all
+# versions.
 _DEFAULTS = {
     "name": "default",
     "wal-dir": "",
@@ -95,27 +98,26 @@ _DEFAULTS = {
     "auto-compaction-retention": "0",
     "listen-metrics-urls": "",
     _FORCE: "false",
-    **{
-        f"{who}{name}": default
-        for who in ("", "peer-")
-        for name, default in {
-            "cert-file": "",
-            "key-file": "",
-            "trusted-ca-file": "",
-            "client-cert-auth": "false",
-            "auto-tls": "false",
-        }.items()
-    },
+    "cert-file": "",
+    "key-file": "",
+    "trusted-ca-file": "",
+    "client-cert-auth": "false",
+    "auto-tls": "false",
+    "peer-cert-file": "",
+    "peer-key-file": "",
+    "peer-trusted-ca-file": "",
+    "peer-client-cert-auth": "false",
+    "peer-auto-tls": "false",
 }
 
 
 class _Loader(yaml.SafeLoader):
-    """Takes plain words for what Go's yaml.v2 takes them for."""
+    """A YAML loader that resolves unquoted scalars like Go's yaml.v2."""
 
     bool_values: ClassVar[dict[str, bool]] = {**yaml.SafeLoader.bool_values, "y": True, "n": False}
 
     def construct_number(self, node: yaml.ScalarNode) -> object:
-        if ":" in node.value:  # base 60, of YAML 1.1
+        if ":" in node.value:  # yaml.v2 does not support the base 60 numbers of YAML 1.1
             return str(node.value)
         return self.construct_yaml_float(node) if node.tag.endswith("float") else self.construct_yaml_int(node)
 
@@ -127,8 +129,7 @@ for _kind in ("int", "float"):
 
 @dataclass(frozen=True, slots=True)
 class ConfigFile:
-    """What was read of the file at `path`. With a `fault` there are no settings, which then means
-    that none are known."""
+    """The result of reading etcd's --config-file. If `fault` is set, the settings are unknown."""
 
     path: str
     text: str = ""
@@ -137,49 +138,51 @@ class ConfigFile:
 
     @classmethod
     def told(cls, path: str, answer: bytes) -> ConfigFile:
-        """Return what READ_CONFIG printed; nothing, where the node fell silent, is a file that was not read."""
-        word, _, text = answer.partition(b"\n")
-        if word.strip() == b"text":
+        """Parse the output of the `READ_CONFIG` script. Empty output means that the file could not be read."""
+        status_line, _, text = answer.partition(b"\n")
+        if status_line.strip() == b"text":
             return cls.parse(path, text)
-        why = word.decode(errors="replace").strip()
-        return cls(path, fault=ConfigFault(path, _PROBLEMS.get(why, "could not be read"), is_missing=why == "missing"))
+        status = status_line.decode(errors="replace").strip()
+        return cls(
+            path, fault=ConfigFault(path, _PROBLEMS.get(status, "could not be read"), is_missing=status == "missing")
+        )
 
     @classmethod
     def parse(cls, path: str, text: bytes) -> ConfigFile:
-        """Return the settings by the names of their flags, or why there are none."""
-        said = text.decode(errors="replace")
+        """Parse the file contents into settings keyed by flag name. Parse errors are reported in `fault`."""
+        decoded = text.decode(errors="replace")
         try:
-            found = _load(text)
+            document = _load(text)
         except yaml.MarkedYAMLError as error:
             line = error.problem_mark.line + 1 if error.problem_mark else 1
             return cls(
-                path, said, fault=ConfigFault(path, f"has invalid YAML at line {line}: {error.problem}", line=line)
+                path, decoded, fault=ConfigFault(path, f"has invalid YAML at line {line}: {error.problem}", line=line)
             )
         except (yaml.YAMLError, UnicodeDecodeError):
-            return cls(path, said, fault=ConfigFault(path, "is not a text file"))
-        if found is not None and not isinstance(found, dict):
-            return cls(path, said, fault=ConfigFault(path, "is not a YAML mapping of settings (NAME: VALUE)"))
-        return cls(path, said, dict(_settings(found or {})))
+            return cls(path, decoded, fault=ConfigFault(path, "is not a text file"))
+        if document is not None and not isinstance(document, dict):
+            return cls(path, decoded, fault=ConfigFault(path, "is not a YAML mapping of settings (NAME: VALUE)"))
+        return cls(path, decoded, dict(_settings(document or {})))
 
 
 def settings_in(text: str) -> Mapping[str, object]:
-    """Return what a distribution's own file says; nothing where it is no such file."""
+    """Parse a Kubernetes distribution's YAML configuration, or return an empty mapping if it is invalid."""
     try:
-        found = yaml.safe_load(text)
+        document = yaml.safe_load(text)
     except yaml.YAMLError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return document if isinstance(document, dict) else {}
 
 
 def _load(text: bytes) -> Any:
-    is_plain = b"\t" not in text
-    said = text if is_plain else _TAB_AFTER_NAME.sub(r"\1 ", text.decode(errors="replace"))
-    return next(yaml.load_all(said, _Loader), None)
+    has_no_tabs = b"\t" not in text
+    normalized = text if has_no_tabs else _TAB_AFTER_NAME.sub(r"\1 ", text.decode(errors="replace"))
+    return next(yaml.load_all(normalized, _Loader), None)
 
 
-def _settings(found: Mapping[object, object], prefix: str = "") -> Mapping[str, str]:
+def _settings(document: Mapping[object, object], prefix: str = "") -> Mapping[str, str]:
     settings: dict[str, str] = {}
-    for key, value in found.items():
+    for key, value in document.items():
         name = str(key).lower()
         if isinstance(value, dict):
             if name in _SECTIONS:
@@ -190,7 +193,6 @@ def _settings(found: Mapping[object, object], prefix: str = "") -> Mapping[str, 
 
 
 def _as_flag(value: object) -> str:
-    """Return a value as it would be written after its flag."""
     if isinstance(value, list):
         return ",".join(map(str, value))
     return str(value).lower() if isinstance(value, bool) else str(value)
@@ -198,7 +200,7 @@ def _as_flag(value: object) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Joining:
-    """What makes etcd join: flags to add to its command line, and variables to set anew."""
+    """The additional flags and environment overrides that make etcd join an existing cluster."""
 
     flags: tuple[str, ...]
     environment: Mapping[str, str]
@@ -206,10 +208,13 @@ class Joining:
 
 @dataclass(frozen=True, slots=True)
 class EtcdSettings:
-    """What one etcd is started with; `arguments` follow the program's name.
+    """The arguments, environment and configuration file of an etcd process.
 
-    `hidden`: why it may be started with something else; empty: it is not. `config` is its --config-file, None while
-    nobody has looked at it, or there is none. `server`: a distribution's server starts it.
+    Attributes:
+        arguments: The command line without the program name.
+        uncertainty: The reason why etcd's actual settings may differ, such as a wrapper script. Usually empty.
+        config: The --config-file, or None if it is not used or has not been read.
+        server: The Kubernetes distribution server that starts etcd, if any.
     """
 
     arguments: Sequence[str]
@@ -224,7 +229,7 @@ class EtcdSettings:
 
     @property
     def config_file(self) -> str:
-        """The file that all settings come from, by the name that etcd knows; empty: there is none."""
+        """The --config-file path as etcd sees it, or an empty string if it is not set."""
         return self.flags.get(_CONFIG_FILE) or self.environment.get(variable(_CONFIG_FILE)) or ""
 
     @property
@@ -237,48 +242,46 @@ class EtcdSettings:
 
     @property
     def knows_data_dir(self) -> bool:
-        """Whether the data directory is set, or known to be the default: it is never guessed."""
+        """Whether the data directory is set explicitly or is certain to be the default."""
         if self.config_file and self._in_config is None:
             return False
         return self.get("data-dir") is not None or not self.hidden
 
     @property
     def why_unknown(self) -> str:
-        """Why the data directory is not known."""
+        """The reason why the data directory cannot be determined."""
         if fault := self.config_fault:
             return f"etcd is started with --config-file {fault.path}, which {fault.problem}"
         return self.hidden or f"etcd's settings are in {self.config_file}, which could not be read"
 
     @property
     def ignored(self) -> tuple[str, ...]:
-        """The flags and variables beside a --config-file that say something else than what is in
-        force, each with that."""
+        """Descriptions of the flags and variables that --config-file overrides with a different value."""
         if self._in_config is None:
             return ()
-        found = []
-        for name, said in self._outside().items():
-            held = self._in_config.get(name, self._default(name))
-            if name != _CONFIG_FILE and held is not None and not _is_same(said, held):
-                written = f"--{name}" if name in self.flags else variable(name)
-                found.append(f"{written}={said} (effective value: {held or 'empty'})")
-        return tuple(found)
+        descriptions = []
+        for name, value in self._outside().items():
+            effective = self._in_config.get(name, self._default(name))
+            if name != _CONFIG_FILE and effective is not None and not _is_same(value, effective):
+                display_name = f"--{name}" if name in self.flags else variable(name)
+                descriptions.append(f"{display_name}={value} (effective value: {effective or 'empty'})")
+        return tuple(descriptions)
 
     @property
     def signature(self) -> str:
-        """What its process is known by on a command line, as NAME=VALUE of a flag."""
+        """The `NAME=VALUE` flag that identifies this etcd process by its command line."""
         if self.config_file:
             return f"{_CONFIG_FILE}={self.config_file}"
         return f"data-dir={self.launch().data_dir}"
 
     def get(self, name: str) -> str | None:
-        """Return a setting, None where it is not set: etcd's default then holds."""
+        """Return the value of a setting, or None if it is unset and etcd's default applies."""
         if self._in_config is not None:
             return self._in_config.get(name)
         value = self.flags.get(name)
         return value if value is not None else self.environment.get(variable(name)) or None
 
     def _outside(self) -> dict[str, str]:
-        """Return what flags and variables set."""
         return self._variables() | self.flags
 
     def _variables(self) -> dict[str, str]:
@@ -289,27 +292,28 @@ class EtcdSettings:
         }
 
     def _default(self, name: str) -> str | None:
-        """Return what holds where the --config-file does not set this; None: not known."""
-        called = self.get("name") or _DEFAULTS["name"]
+        """Return the default for a setting that the configuration file omits, or None if it is unknown."""
+        member_name = self.get("name") or _DEFAULTS["name"]
         if name == "data-dir":
-            return f"{called}.etcd"
+            return f"{member_name}.etcd"
         if name == "initial-cluster":
             urls = self.get("initial-advertise-peer-urls") or _DEFAULT_PEER_URL
-            return ",".join(f"{called}={url}" for url in _urls(urls))
+            return ",".join(f"{member_name}={url}" for url in _urls(urls))
         return _DEFAULTS.get(name)
 
     def launch(
         self, *, data_dir: str | None = None, wal_dir: str | None = None, files: Mapping[str, str] | None = None
     ) -> Launch:
-        """Return the settings as a Launch; `data_dir` and `wal_dir` are the node's where etcd has other names.
+        """Convert the settings to a startup configuration.
 
-        `files` are the texts that the settings are made in, by path, those that count last.
+        Pass `data_dir` and `wal_dir` if the host paths differ from the paths that etcd sees. `files` maps the paths of
+        the files that define the settings to their contents, in increasing order of precedence.
         """
         name = self.get("name") or "default"
         in_config = self._in_config
         data_dir = data_dir or self.get("data-dir") or f"{name}.etcd"
         path = self.config.path if self.config is not None else ""
-        force_place, force_file = self._locate_force_flag(files or {})
+        force_location, force_file = self._locate_force_flag(files or {})
         return Launch(
             member_name=name,
             data_dir=data_dir,
@@ -319,7 +323,7 @@ class EtcdSettings:
             wal_dir=wal_dir or self.get("wal-dir"),
             problem=self.problem,
             config_file=path,
-            forces_new_cluster=force_place,
+            forces_new_cluster=force_location,
             force_flag_file=force_file,
             peer_listeners=_urls(self.get("listen-peer-urls") or _DEFAULT_PEER_URL),
             settings=self._outside() if in_config is None else {_CONFIG_FILE: path, **in_config},
@@ -330,8 +334,8 @@ class EtcdSettings:
 
     @property
     def problem(self) -> str:
-        """Why etcd cannot be started differently, empty where it can."""
-        # Given anew, and empty, it counts as set all the same (3.6, 3.7).
+        """The reason why etcd's startup settings cannot be overridden, or an empty string if they can."""
+        # etcd 3.6 and 3.7 treat this flag as set even if it is repeated with an empty value.
         if self.flags.get("discovery-endpoints") and not self.config_file:
             return (
                 "--discovery-endpoints cannot be overridden and must be removed from etcd's flags (it is only used "
@@ -344,23 +348,27 @@ class EtcdSettings:
 
         Both are empty if the flag is not set.
         """
-        # k3s leaves it in the file after a reset, until its next start.
+        # After a cluster reset, k3s leaves the flag in the file until its next start.
         if self.get(_FORCE) not in _YES or self.server is not None:
             return "", ""
-        place = place_of(_FORCE, files)
-        if place is None:
+        location = place_of(_FORCE, files)
+        if location is None:
             return "etcd's flags or environment variables", ""
-        path, line = place
+        path, line = location
         return f"{path}, line {line}", path
 
     def joining(self, members: Mapping[str, Sequence[str]]) -> Joining:
-        """Return what makes it join these members (name to peer URLs, its own included), where it has
-        no --config-file."""
+        """Return the flags and variables that make an etcd without a --config-file join a cluster.
+
+        `members` maps member names to peer URLs, and includes the joining member.
+        """
         flags: list[str] = []
         environment: dict[str, str] = {}
-        wanted = settings_to_join(members)
-        wanted |= {name: ended for name, ended in _FIRST_DAY.items() if self.get(name) not in (None, "", ended)}
-        for name, value in wanted.items():
+        overrides = settings_to_join(members)
+        overrides |= {
+            name: disabled for name, disabled in _FIRST_DAY.items() if self.get(name) not in (None, "", disabled)
+        }
+        for name, value in overrides.items():
             if name not in self.flags and variable(name) in self.environment:
                 environment[variable(name)] = value
             else:
@@ -369,24 +377,24 @@ class EtcdSettings:
 
 
 def settings_to_join(members: Mapping[str, Sequence[str]]) -> dict[str, str]:
-    """Return what a member without data is told of the cluster that it joins."""
+    """Return the bootstrap settings for joining an existing cluster with these members."""
     cluster = ",".join(f"{name}={url}" for name, urls in members.items() for url in urls)
     return {"initial-cluster": cluster, "initial-cluster-state": "existing"}
 
 
 def config_to_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
-    """Return a --config-file that says the same, but for how the cluster is found; comments are lost."""
+    """Return a copy of a configuration file with its bootstrap settings replaced. Comments are not preserved."""
     settings = settings_to_join(members)
     replaced = {*settings, *_FIRST_DAY}
-    found = {name: value for name, value in (_load(text) or {}).items() if str(name).lower() not in replaced}
+    document = {name: value for name, value in (_load(text) or {}).items() if str(name).lower() not in replaced}
     header = _LEGACY_CHANGED if text.startswith(_LEGACY_CHANGED.encode()) else _CHANGED
-    return f"{header}{yaml_text({**found, **settings})}".encode()
+    return f"{header}{yaml_text({**document, **settings})}".encode()
 
 
 def hidden_by(program: str, script: bytes) -> str:
-    """Return why a script in etcd's place may keep flags and variables from it; empty: it passes on all of them.
+    """Return a warning if a wrapper script may not forward its settings to etcd, or an empty string otherwise.
 
-    What runs a container, or begins with an environment of its own, is started with what that file says, not with ours.
+    For example, a wrapper that starts a container or resets the environment would ignore any overrides.
     """
     if not script or _PASSES_ON.search(script.decode(errors="replace").replace("\\\n", " ")):
         return ""
@@ -395,21 +403,21 @@ def hidden_by(program: str, script: bytes) -> str:
 
 def place_of(name: str, files: Mapping[str, str]) -> tuple[str, int] | None:
     """Return the path and number of the last line that sets a flag, its variable or its key, or None."""
-    wanted = re.compile(rf"(?<![\w-])-{{0,2}}{re.escape(name)}(?![\w-])|(?<!\w){variable(name)}(?!\w)")
+    pattern = re.compile(rf"(?<![\w-])-{{0,2}}{re.escape(name)}(?![\w-])|(?<!\w){variable(name)}(?!\w)")
     for path, text in reversed(list(files.items())):
         for number, line in reversed(list(enumerate(text.splitlines(), start=1))):
-            if wanted.search(line) and not line.lstrip().startswith(("#", ";")):
+            if pattern.search(line) and not line.lstrip().startswith(("#", ";")):
                 return path, number
     return None
 
 
 def variable(flag: str) -> str:
-    """Return the environment variable of a flag."""
+    """Return the name of the environment variable that corresponds to an etcd flag."""
     return "ETCD_" + flag.upper().replace("-", "_")
 
 
 def _is_same(left: str, right: str) -> bool:
-    """Whether two values mean the same; the order of a list does not matter."""
+    """Return whether two setting values are equivalent, ignoring list order and the spelling of booleans."""
     if left in _YES or right in _YES:
         return left in _YES and right in _YES
     return set(_urls(left)) == set(_urls(right)) or {left, right} <= set(_NO)

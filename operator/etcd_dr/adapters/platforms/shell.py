@@ -1,19 +1,20 @@
-"""Runs scripts on a node: by this machine's `sh`, or over the user's own OpenSSH.
+"""Runs scripts on a node, either with the local `sh` or through the user's OpenSSH client.
 
-- A script is one of this package's own texts; everything that varies is an argument, and arguments are never parsed.
-- Exit status 0 is success; statuses from 10 to 39 are a script's own answers, given to the caller; everything else is a
-  failure, and the end of standard error says which.
-- ssh is the user's: their configuration, agent, jump hosts and known hosts. Nothing is asked (BatchMode), and no host
-  is trusted that the user does not trust.
-- One connection serves all calls (ControlMaster), over a socket in a directory of our own. It ends with `close`, and by
-  itself soon after a command that was killed.
-- ssh ends with status 255 for its own failures and for some of the far side's. So a script reports that it ended, and
-  how, on standard error; where that line is missing, something before or around the script failed, and ssh's words say
-  what.
-- A login shell may print before the script does, by an `echo` in ~/.bashrc or a banner. So a script begins with a mark
-  of its own on standard output, and what comes before it is dropped.
-- What runs there is `sh -c SCRIPT etcd-dr ARGUMENT...`, every word quoted; the login shell must understand single
-  quotes, as every Bourne shell and fish do.
+Scripts are fixed strings from this package. Variable input is passed as arguments and is never evaluated. Exit status 0
+means success, and statuses 10 to 39 are script-specific results. Any other status is a failure, which is classified by
+the end of standard error.
+
+Over ssh:
+
+- The user's configuration, agent, jump hosts and known hosts apply. ssh never prompts (BatchMode), and no additional
+  hosts are trusted.
+- All calls share one connection (ControlMaster), whose socket is in a private directory. The connection is closed by
+  `close`, or expires shortly after the command is killed.
+- Each script prints a start marker. Earlier output, such as a banner or an `echo` in ~/.bashrc, is discarded.
+- Each script prints an end marker on standard error, because status 255 can come from either ssh or the remote command.
+  If the marker is missing, the failure occurred outside the script.
+- The remote command is `sh -c SCRIPT etcd-dr ARGUMENT...` with every word quoted. The login shell must support single
+  quotes, as Bourne shells and fish do.
 """
 
 from __future__ import annotations
@@ -44,13 +45,13 @@ _ANSWERS = range(10, 40)
 _GRACE_SECONDS = 2.0
 _RECOVERY_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 LOG_LINES = 400
-"""How much of a log is read: a panic's stack is long, and what it is about stands before it."""
+"""The number of log lines to read. It must be enough to include the message that precedes a long panic trace."""
 _NO_ROOM = re.compile(r"no space left on device|disk quota exceeded", re.IGNORECASE)
 _NO_RIGHT = re.compile(r"permission denied|operation not permitted|access denied", re.IGNORECASE)
 
 _SSH_FAILED = 255
 _CLOSE_SECONDS = 5.0
-# A Unix socket's path may have 108 bytes (unix(7)); %C takes 40 and ssh adds 17 while it connects.
+# A Unix socket path is limited to 108 bytes (unix(7)). %C expands to 40 bytes, and ssh adds 17 while connecting.
 _LONGEST_SOCKET_DIRECTORY = 45
 _AS_ROOT = {
     "auto": 'if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; fi; exec sudo -n -- sh -c "$@"',
@@ -69,8 +70,14 @@ _HOST_KEY_REJECTED = re.compile(r"host key verification failed", re.IGNORECASE)
 
 
 class Shell(Protocol):
-    """One node's shell. `node` names the node in errors, `place` says to a person where it is, and `login` is a command
-    that leads there and takes one more word: what to run. `is_here`: its files are this machine's."""
+    """Runs shell scripts on one node.
+
+    Attributes:
+        node: The node name to use in errors.
+        location: A human-readable description of where the node is.
+        login: A command prefix that runs one additional argument on the node.
+        can_copy_locally: Whether local files can be linked or copied into place instead of streamed.
+    """
 
     @property
     def node(self) -> str: ...
@@ -87,9 +94,10 @@ class Shell(Protocol):
     def run(
         self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
     ) -> Completed:
-        """Run the script with root's rights and return how it ended: status 0, or one of a script's own answers.
+        """Run a script as root, with a timeout of `deadline` seconds.
 
-        Raises NodeUnreachable, NodeDenied, NodeFault, Cancelled; `deadline` is in seconds.
+        The returned status is 0 or a script-specific status from 10 to 39. Raises NodeUnreachable, NodeDenied,
+        NodeFault or Cancelled otherwise.
         """
         ...
 
@@ -98,10 +106,10 @@ class Shell(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Visit:
-    """One call to a node: all that is done for it has to end by a moment of the monotonic clock, and
-    may belong to a recovery.
+    """A series of scripts on one node that share a deadline.
 
-    What that recovery leaves on the node is named by `recovery_id`.
+    `until` is the deadline on the monotonic clock. During a recovery, `recovery_id` is used to name the files that are
+    left on the node.
     """
 
     shell: Shell
@@ -110,7 +118,7 @@ class Visit:
 
     @classmethod
     def begin(cls, shell: Shell, *, deadline: float, recovery_id: str | None = None) -> Visit:
-        """Raises UsageError for an id that cannot be part of names on the node."""
+        """Start a session that lasts `deadline` seconds. Raises UsageError if the ID is not safe in file names."""
         if recovery_id is not None and not _RECOVERY_ID.fullmatch(recovery_id):
             raise UsageError("invalid recovery ID", subject=recovery_id[:80])
         return cls(shell, time.monotonic() + deadline, recovery_id or "")
@@ -121,49 +129,49 @@ class Visit:
 
     @property
     def seconds_left(self) -> float:
-        """At least a tenth."""
+        """The time until the deadline, with a minimum of 0.1 seconds."""
         return max(0.1, self.until - time.monotonic())
 
     def share(self, part: float) -> Visit:
-        """Return the same visit with a part of the time that is left."""
+        """Return a copy of the session that is limited to a fraction of the remaining time."""
         return replace(self, until=self.until - (1 - part) * self.seconds_left)
 
     def run(self, script: str, *arguments: str, feed: Feed | None = None, write: Write | None = None) -> Completed:
-        """Run a script. Raises as `Shell.run`."""
+        """Call `Shell.run` with the session's remaining time as the timeout."""
         return self.shell.run(script, *arguments, deadline=self.seconds_left, feed=feed, write=write)
 
     def output(self, script: str, *arguments: str) -> bytes:
         return self.run(script, *arguments).output
 
     def wait(self, script: str, *arguments: str) -> Completed:
-        """Run a script that waits on the node, so that it ends before our deadline (scripts.py, wait_seconds)."""
+        """Run a polling script that gives up shortly before the session's deadline (see `scripts.PREAMBLE`)."""
         seconds = max(0, int(self.seconds_left - _GRACE_SECONDS))
-        whole = f"wait_seconds {seconds}\n{script}"
-        return self.shell.run(whole, *arguments, deadline=self.seconds_left + _GRACE_SECONDS)
+        full_script = f"wait_seconds {seconds}\n{script}"
+        return self.shell.run(full_script, *arguments, deadline=self.seconds_left + _GRACE_SECONDS)
 
     def write_file(self, path: str, body: bytes, *, mode: str) -> None:
-        """Replace a file of our own whole."""
+        """Atomically create or overwrite a file that etcd-dr owns."""
         self.run(WRITE_FILE, path, mode, feed=lambda write: write(body))
 
     def log(self, script: str, name: str) -> tuple[str, ...]:
-        """Return the end of a log; $1 of the script is a name, $2 the number of lines."""
+        """Return the last lines of a log. The script receives `name` and the number of lines as arguments."""
         return tuple(self.output(script, name, str(LOG_LINES)).decode(errors="replace").splitlines()[-LOG_LINES:])
 
-    def fault(self, message: str, **more: Any) -> NodeFault:
-        """Return the error for what does not work on this node, with `next_step` and `context` as errors have them."""
-        return NodeFault(message, subject=self.node, **more)
+    def fault(self, message: str, **details: Any) -> NodeFault:
+        """Return a NodeFault for this node. Keyword arguments are passed to its constructor."""
+        return NodeFault(message, subject=self.node, **details)
 
     def last_words(self, script: str, name: str) -> dict[str, str]:
-        """Return the context of an error: the end of a log, for which there is always a little time."""
+        """Return the last lines of a log as error context, extending the deadline slightly to read them."""
         try:
-            said = replace(self, until=self.until + _GRACE_SECONDS).log(script, name)[-10:]
+            lines = replace(self, until=self.until + _GRACE_SECONDS).log(script, name)[-10:]
         except NodeError:
-            said = ()
-        return {"said": "\n".join(said)}
+            lines = ()
+        return {"said": "\n".join(lines)}
 
 
 class LocalShell:
-    """Implements Shell with this machine's `sh`, or another program that is one (`busybox sh`)."""
+    """A `Shell` that uses the local `sh` or a compatible program such as `busybox sh`."""
 
     is_here = True
     login = ""
@@ -181,21 +189,21 @@ class LocalShell:
     ) -> Completed:
         command = [*self._program, "-c", PREAMBLE + script, "etcd-dr", *arguments]
         try:
-            done = run_program(command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=write)
+            result = run_program(command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=write)
         except DeadlinePassed as error:
             raise NodeFault(
                 f"the command did not finish within {round(deadline, 1):g} s",
                 subject=self.node,
                 context={"said": str(error)},
             ) from error
-        return checked(done, node=self.node, doing="local shell")
+        return checked(result, node=self.node, doing="local shell")
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing, because a local shell has no connection to close."""
 
 
 class SshShell:
-    """Implements Shell on a far node, from any thread; `close` from the last one."""
+    """A `Shell` that runs scripts over ssh. It is thread-safe, but `close` must be called after all other calls."""
 
     is_here = False
 
@@ -214,33 +222,43 @@ class SshShell:
         self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
     ) -> Completed:
         token = secrets.token_hex(8)
-        began = f"etcd-dr-began-{token}\n".encode()
-        ended = f"etcd-dr-ended-{token}"
-        # Both marks are put together there, so that a command that is printed on the way has none of them. The subshell may
-        # end in any way; the line after it is written in every case in which this shell lives.
-        mark = f"printf '%s-%s\\n' etcd-dr-{{}} {token}"
-        whole = f"{mark.format('began')}\n(\n{PREAMBLE}{script})\nstatus=$?\n{mark.format('ended')} >&2\nexit $status\n"
-        passed_on = Behind(began, write) if write is not None else None
-        remote = shlex.join(["sh", "-c", _AS_ROOT[self._settings.sudo], "sh", whole, "etcd-dr", *arguments])
-        command = [*self._ssh(), "-T", "--", self._address, remote]
+        start_marker = f"etcd-dr-began-{token}\n".encode()
+        end_marker = f"etcd-dr-ended-{token}"
+        # The node assembles the markers with printf, so an echoed command line cannot contain them. The script runs
+        # in a subshell, so the end marker is printed regardless of how the script exits.
+        full_script = (
+            f"printf '%s-%s\\n' etcd-dr-began {token}\n"
+            f"(\n{PREAMBLE}{script})\n"
+            "status=$?\n"
+            f"printf '%s-%s\\n' etcd-dr-ended {token} >&2\n"
+            "exit $status\n"
+        )
+
+        filtered_write = Behind(start_marker, write) if write is not None else None
+        remote_command = shlex.join(
+            ["sh", "-c", _AS_ROOT[self._settings.sudo], "sh", full_script, "etcd-dr", *arguments]
+        )
+        command = [*self._ssh(), "-T", "--", self._address, remote_command]
         try:
-            done = run_program(command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=passed_on)
+            result = run_program(
+                command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=filtered_write
+            )
         except DeadlinePassed as error:
-            # What earlier questions left of the time may be next to nothing.
+            # Earlier scripts may have used almost all of the time, so avoid reporting a timeout of 0 s.
             raise NodeUnreachable(
                 f"no response within {deadline:.0f} s" if deadline >= 1 else "timed out waiting for a response",
                 subject=self.node,
                 next_step=self._try_by_hand(),
                 context={"said": str(error)},
             ) from error
-        errors, marker, _ = done.errors.partition(ended)
+        errors, marker, _ = result.errors.partition(end_marker)
         if not marker:
-            raise self._failed(done)
-        output = done.output.partition(began)[2]
-        return checked(Completed(done.status, output, errors.strip()), node=self.node, doing=self.place)
+            raise self._failed(result)
+        output = result.output.partition(start_marker)[2]
+        return checked(Completed(result.status, output, errors.strip()), node=self.node, doing=self.place)
 
     def close(self) -> None:
-        """End the shared connection. Safe to call twice."""
+        """Close the shared connection. This method is idempotent."""
         if self._sockets is None:
             return
         with contextlib.suppress(OSError, subprocess.SubprocessError):
@@ -281,7 +299,7 @@ class SshShell:
         command = [settings.program]
         if settings.config_file is not None:
             command += ["-F", str(settings.config_file)]
-        # The first value of an option counts (ssh_config(5)), so the user's options come before ours.
+        # ssh uses the first value of each option (ssh_config(5)), so the user's options come first.
         command += [f"-o{option}" for option in settings.options]
         command += [
             "-oBatchMode=yes",
@@ -297,24 +315,25 @@ class SshShell:
             "-oClearAllForwardings=yes",
             "-oRemoteCommand=none",
         ]
-        named = {"User": settings.user, "Port": settings.port, "IdentityFile": settings.identity_file}
-        return command + [f"-o{name}={value}" for name, value in named.items() if value is not None]
+        login_options = {"User": settings.user, "Port": settings.port, "IdentityFile": settings.identity_file}
+        return command + [f"-o{name}={value}" for name, value in login_options.items() if value is not None]
 
     def _socket_directory(self) -> Path:
         with self._making:
             if self._sockets is None:
                 base = tempfile.gettempdir()
-                short = base if len(base) <= _LONGEST_SOCKET_DIRECTORY - len("/edr-xxxxxxxx") else "/tmp"  # noqa: S108 - a 0700 directory is made in it
-                self._sockets = Path(tempfile.mkdtemp(prefix="edr-", dir=short))
+                if len(base) > _LONGEST_SOCKET_DIRECTORY - len("/edr-xxxxxxxx"):
+                    base = "/tmp"  # noqa: S108 - mkdtemp creates a private directory in it
+                self._sockets = Path(tempfile.mkdtemp(prefix="edr-", dir=base))
             return self._sockets
 
-    def _failed(self, done: Completed) -> NodeError:
-        """Return what it means that the script did not report how it ended."""
-        errors = done.errors
-        last = one_line(
-            next((line for line in reversed(errors.splitlines()) if line.strip()), f"exit status {done.status}")
+    def _failed(self, result: Completed) -> NodeError:
+        """Return the error for an ssh command that exited without printing the script's end marker."""
+        errors = result.errors
+        last_line = one_line(
+            next((line for line in reversed(errors.splitlines()) if line.strip()), f"exit status {result.status}")
         )
-        kind: type[NodeError] = NodeDenied
+        error_type: type[NodeError] = NodeDenied
         next_step = self._try_by_hand()
         if _SUDO_REFUSES.search(errors):
             message = "sudo failed"
@@ -336,18 +355,18 @@ class SshShell:
                 "Connect to each node once, verify its fingerprint, and accept the key:",
                 ShellCommand(f"{self.login} true"),
             )
-        elif done.status in (_SSH_FAILED, -9, -15):
-            kind = NodeUnreachable
+        elif result.status in (_SSH_FAILED, -9, -15):
+            error_type = NodeUnreachable
             message = "cannot connect over ssh"
         else:
-            kind = NodeFault
+            error_type = NodeFault
             message = "cannot run sh from the login shell"
-        context: dict[str, str | int | float | bool | None] = {"said": errors[-2000:], "status": done.status}
-        return kind(f"{message}: {last}", subject=self.node, next_step=next_step, context=context)
+        context: dict[str, str | int | float | bool | None] = {"said": errors[-2000:], "status": result.status}
+        return error_type(f"{message}: {last_line}", subject=self.node, next_step=next_step, context=context)
 
 
 class Behind:
-    """Passes on what comes behind a mark, which may be split between chunks; what comes before it is dropped."""
+    """A writer that discards everything up to and including a marker, which may span several chunks."""
 
     def __init__(self, mark: bytes, write: Write) -> None:
         self._mark = mark
@@ -359,21 +378,21 @@ class Behind:
         if self._is_behind:
             self._write(chunk)
             return
-        before, mark, behind = (self._before + chunk).partition(self._mark)
-        self._is_behind = bool(mark)
+        before, marker, after = (self._before + chunk).partition(self._mark)
+        self._is_behind = bool(marker)
         self._before = before[-len(self._mark) :]
-        if behind:
-            self._write(behind)
+        if after:
+            self._write(after)
 
 
-def checked(done: Completed, *, node: str, doing: str) -> Completed:
-    """Return what a script answered, or raise what its failure means; the last line that it printed is the reason."""
-    if done.status == 0 or done.status in _ANSWERS:
-        return done
-    lines = [line for line in done.errors.splitlines() if line.strip()]
-    reason = one_line(lines[-1]) if lines else f"exit status {done.status}"
-    context: dict[str, str | int | float | bool | None] = {"said": "\n".join(lines[-10:]), "status": done.status}
-    if _NO_ROOM.search(done.errors):
+def checked(result: Completed, *, node: str, doing: str) -> Completed:
+    """Return `result` if its exit status is expected, or raise a NodeError that quotes its last error line."""
+    if result.status == 0 or result.status in _ANSWERS:
+        return result
+    lines = [line for line in result.errors.splitlines() if line.strip()]
+    reason = one_line(lines[-1]) if lines else f"exit status {result.status}"
+    context: dict[str, str | int | float | bool | None] = {"said": "\n".join(lines[-10:]), "status": result.status}
+    if _NO_ROOM.search(result.errors):
         raise NodeFault(
             f"{doing}: no space left on the node ({reason})",
             subject=node,
@@ -381,7 +400,7 @@ def checked(done: Completed, *, node: str, doing: str) -> Completed:
             "run `df` on the node.",
             context={**context, "reason": "disk-full"},
         )
-    if _NO_RIGHT.search(done.errors):
+    if _NO_RIGHT.search(result.errors):
         raise NodeDenied(
             f"{doing}: {reason}",
             subject=node,

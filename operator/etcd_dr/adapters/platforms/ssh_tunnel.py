@@ -1,4 +1,4 @@
-"""Connections to etcd through a node's ssh login, for a machine that cannot reach etcd's ports directly."""
+"""Tunnels etcd connections over ssh when this machine cannot reach etcd's ports directly."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _PROBE_SECONDS = 20.0
 
 
 def try_direct_connection(endpoint: Endpoint) -> OSError | None:
-    """Return why a direct TCP connection fails, or None if it succeeds."""
+    """Try a direct TCP connection, and return the error or None on success."""
     try:
         endpoint.dial(_CONNECT_SECONDS).close()
     except OSError as error:
@@ -32,7 +32,7 @@ def try_direct_connection(endpoint: Endpoint) -> OSError | None:
 
 def allows_forwarding(shell: SshShell, endpoint: Endpoint, cancellation: Cancellation) -> bool:
     """Return whether the node's sshd forwards connections to the endpoint, even if etcd is down."""
-    # Only a connection that is not shared reports why a forward failed, and only at this log level.
+    # ssh reports why forwarding failed only on an unshared connection and at this log level.
     command = shell.forward_command(endpoint.address, options=("ControlPath=none", "LogLevel=INFO"))
     try:
         result = run_program(command, cancellation=cancellation, deadline=_PROBE_SECONDS)

@@ -1,17 +1,15 @@
-"""etcd as a static pod of the kubelet, the way kubeadm runs it.
+"""Controls etcd as a static pod, as deployed by kubeadm.
 
-- The kubelet starts what lies in its manifests directory and stops what leaves it. So stopping is moving the manifest
-  into `etcd-dr-<recovery id>` beside that directory, on the same file system, and starting is moving it back.
-- To join, a copy with other flags takes the manifest's place; the original waits as `etcd.yaml.original`.
-- Writers are the manifests of kube-apiserver (and others that were configured). kube-scheduler and
-  kube-controller-manager write through it alone, and go and come with it: after a restore they would go on with caches
-  of the old state. Whenever etcd is stopped, those that this recovery has fenced are looked for again.
-  Certificates, kubeconfigs and every other manifest are left as they are.
-- A process is gone when neither crictl, where there is one, nor /proc shows it any more. A kubelet that has not reached
-  an API server since its own start, as after a power cut that took the quorum, ends none: then its containers are ended
-  here.
-- A kubelet that does not start what came back is restarted: it forgets then why it waited.
-- "Ran before" means that the manifest was in place: the kubelet would have started it again and again.
+- To stop a pod, its manifest is moved to `etcd-dr-<recovery id>`, a sibling of the manifests directory on the same file
+  system. To start the pod, the manifest is moved back.
+- To join a cluster, the manifest is replaced by a modified copy. The original is saved as `etcd.yaml.original`.
+- Fencing stops kube-apiserver and any other configured writers. It also stops kube-scheduler and
+  kube-controller-manager, which would otherwise keep stale caches after a restore. Fenced pods are checked again
+  whenever etcd is stopped. Certificates, kubeconfigs and other manifests are not modified.
+- A process counts as stopped when neither /proc nor crictl (if installed) lists it. Containers are stopped directly if
+  necessary, because the kubelet stops none until it has reached an API server, for example after a power failure.
+- If the kubelet does not start a restored pod, the kubelet is restarted to reset its backoff.
+- A pod counts as previously running if its manifest was in place, because the kubelet would have kept restarting it.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import PurePosixPath
-from typing import Any
+from typing import Any, NamedTuple
 
 from etcd_dr.adapters.platforms import pod_scripts, scripts
 from etcd_dr.adapters.platforms.examination import CLIENT_FLAGS, Answers, Probe, unit_state
@@ -48,33 +46,43 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.kubernetes import ApiAccess
 
-# In the order in which they are stopped.
+# Components that write to etcd only through kube-apiserver, in the order in which they are stopped.
 _WORK_THROUGH_WRITERS = ("kube-scheduler.yaml", "kube-controller-manager.yaml")
-# What a kube-apiserver has answered is in etcd. etcd itself must not be killed while it writes.
+# kube-apiserver can be killed immediately, because every write that it acknowledged is already in etcd. etcd must not
+# be killed during a write.
 _WRITER_ENDS_SECONDS = 0
 _ETCD_ENDS_SECONDS = 20
 _KUBELET_ENDS_ETCD_SECONDS = 2
 _TAKEN_UP_SECONDS = 15.0
-"""How long a kubelet usually takes at most until a manifest that came back runs."""
+"""The time within which a healthy kubelet normally starts a pod after its manifest is restored."""
 _API_PORT = "6443"
-_EVERYWHERE = ("0.0.0.0", "::")  # noqa: S104 - compared with, not listened on
+_EVERYWHERE = ("0.0.0.0", "::")  # noqa: S104 - only used for comparison
 _KUBECONFIG_BYTES = 1 << 20
 
 _RUNTIMES = ("containerd.service", "crio.service", "cri-docker.service")
 _TIMED_OUT = (124, 137, 143)
 
-_Located = tuple[str, bytes]
-"""Where a manifest is now, and its text."""
+
+class _Located(NamedTuple):
+    """The current path and the contents of a pod manifest."""
+
+    path: str
+    text: bytes
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
     return open_over_ssh(
-        section, cancellation, make=lambda visit, address: StaticPodService(visit, section.static_pod, address=address)
+        section,
+        cancellation,
+        make=lambda session, address: StaticPodService(session, section.static_pod, address=address),
     )
 
 
 class StaticPodService(EtcdService):
-    """`address` is where the node is reached, for an API server that does not say where it is."""
+    """Controls the etcd static pod on one node.
+
+    `address` is used to reach the node's API server if that server does not advertise an address.
+    """
 
     def __init__(self, visit: Visit, settings: StaticPodSection, *, address: str = "") -> None:
         super().__init__(visit)
@@ -82,67 +90,79 @@ class StaticPodService(EtcdService):
         self._kubeconfig = settings.kubeconfig
         self._file = settings.manifest
         self._writers = settings.writers
-        through = [file for file in _WORK_THROUGH_WRITERS if settings.writers and file not in settings.writers]
-        self._fenced = (*through, *settings.writers)
+        dependents = [file for file in _WORK_THROUGH_WRITERS if settings.writers and file not in settings.writers]
+        self._fenced = (*dependents, *settings.writers)
         self._manifests_dir = settings.manifests_dir.rstrip("/")
         self._beside = str(PurePosixPath(self._manifests_dir).parent)
 
     @property
     def recovery_dir(self) -> str:
-        """Where the recovery keeps the manifests that it moved away."""
+        """The directory in which this recovery stores the manifests of stopped pods."""
         return f"{self._beside}/etcd-dr-{self.visit.recovery_id}"
 
     def read(self, probe: Probe) -> NodeReport:
-        wanted = () if probe.is_for_doctor else (self._file, *self._writers)
-        answers, seen = probe.begin(pod_scripts.LOOK, self._manifests_dir, self._beside, *wanted)
-        there = {name: text.encode() for name, text in answers.below("manifest:") if not name.startswith(".")}
-        found = {name: (f"{self._manifests_dir}/{name}", text) for name, text in there.items()} | _found(answers)
-        if answers.text("manifests") is not None:
-            manifests = tuple(describe_pod(name, text) for name, text in there.items())
-            seen = replace(seen, manifests=Answer(manifests))
-        seen = replace(
-            seen,
+        files_to_locate = () if probe.is_for_doctor else (self._file, *self._writers)
+        sections, report = probe.begin(pod_scripts.LOOK, self._manifests_dir, self._beside, *files_to_locate)
+        active_manifests = {
+            name: text.encode() for name, text in sections.below("manifest:") if not name.startswith(".")
+        }
+        manifest_files = {
+            name: _Located(f"{self._manifests_dir}/{name}", text) for name, text in active_manifests.items()
+        }
+        manifest_files |= _found(sections)
+        if sections.text("manifests") is not None:
+            manifests = tuple(describe_pod(name, text) for name, text in active_manifests.items())
+            report = replace(report, manifests=Answer(manifests))
+        report = replace(
+            report,
             manifests_dir=self._manifests_dir,
-            static_pod_path=(answers.text("staticPodPath") or "").strip("'\" "),
-            elsewhere=answers.lines("elsewhere"),
+            static_pod_path=(sections.text("staticPodPath") or "").strip("'\" "),
+            elsewhere=sections.lines("elsewhere"),
         )
+
         manifest = None
-        if self._file in found:
-            where, text = found[self._file]
+        if self._file in manifest_files:
+            manifest_path, text = manifest_files[self._file]
             try:
-                manifest = read_manifest(text, path=where, read_config=partial(probe.output, READ_CONFIG))
+                manifest = read_manifest(text, path=manifest_path, read_config=partial(probe.output, READ_CONFIG))
             except ManifestUnreadable as error:
-                called = where if probe.is_for_doctor else self._file
-                seen = replace(seen, why_unknown=f"{called}: {error}", config_fault=error.config_fault)
+                display_name = manifest_path if probe.is_for_doctor else self._file
+                report = replace(report, why_unknown=f"{display_name}: {error}", config_fault=error.config_fault)
         elif not probe.is_for_doctor:
-            moved = f", but an etcd manifest was found at {seen.elsewhere[0]}" if seen.elsewhere else ""
-            seen = replace(
-                seen, why_unknown=f"the pod manifest {self._file} is missing from {self._manifests_dir}{moved}"
+            moved = f", but an etcd manifest was found at {report.elsewhere[0]}" if report.elsewhere else ""
+            report = replace(
+                report, why_unknown=f"the pod manifest {self._file} is missing from {self._manifests_dir}{moved}"
             )
         if manifest is not None:
-            seen = replace(seen, etcd=manifest.launch, etcd_version=manifest.version)
-        apiserver = next((m for m in seen.manifests.value or () if m.pod == "kube-apiserver"), None)
-        writers = {_name(file): _program_of(file, found[file][1]) for file in self._writers if file in found}
-        etcd_uid, apiserver_uid, *uids = _uids(
+            report = replace(report, etcd=manifest.launch, etcd_version=manifest.version)
+
+        apiserver = next((pod for pod in report.manifests.value or () if pod.pod == "kube-apiserver"), None)
+        writers = {
+            _name(file): _program_of(file, manifest_files[file].text)
+            for file in self._writers
+            if file in manifest_files
+        }
+        etcd_uid, apiserver_uid, *writer_uids = _uids(
             probe,
             (manifest.program, manifest.signature) if manifest is not None else None,
             (apiserver.program, "") if apiserver is not None else None,
             *((program, "") for program in writers.values()),
         )
-        seen = replace(
-            seen,
+        report = replace(
+            report,
             is_running=etcd_uid.isdigit() if etcd_uid else None,
             process_uid=int(etcd_uid) if etcd_uid.isdigit() else None,
             apiserver_runs=apiserver_uid.isdigit() if apiserver_uid else None,
-            writers={name: uid.isdigit() for name, uid in zip(writers, uids, strict=True)},
+            writers={name: uid.isdigit() for name, uid in zip(writers, writer_uids, strict=True)},
         )
-        client = apiserver.settings if apiserver is not None else {}
-        client_files = {flag: path for flag in CLIENT_FLAGS if (path := client.get(flag))}
-        seen = probe.with_data(seen, self.look_at_data, client_files=client_files)
+
+        apiserver_flags = apiserver.settings if apiserver is not None else {}
+        client_files = {flag: path for flag in CLIENT_FLAGS if (path := apiserver_flags.get(flag))}
+        report = probe.with_data(report, self.look_at_data, client_files=client_files)
         container = manifest.container if manifest is not None else "etcd"
         if probe.is_for_doctor:
-            return _with_runtime(seen, probe.ask(pod_scripts.LOOK_AT_RUNTIME, container, str(LOG_LINES), KUBELET))
-        return replace(seen, log_tail=probe.log(pod_scripts.ETCD_LOG, container))
+            return _with_runtime(report, probe.ask(pod_scripts.LOOK_AT_RUNTIME, container, str(LOG_LINES), KUBELET))
+        return replace(report, log_tail=probe.log(pod_scripts.ETCD_LOG, container))
 
     def runs(self) -> bool | None:
         try:
@@ -159,8 +179,8 @@ class StaticPodService(EtcdService):
         return (manifest.launch if manifest is not None else None), ""
 
     def fence_writers(self) -> tuple[str, ...]:
-        stopped, found = self._move_away(*self._fenced)
-        containers = [(*self._container_of(file, found.get(file)), "") for file in stopped]
+        stopped, manifest_files = self._move_away(*self._fenced)
+        containers = [(*self._container_of(file, manifest_files.get(file)), "") for file in stopped]
         self._end(*containers, wait=0, seconds=_WRITER_ENDS_SECONDS)
         return tuple(map(_name, stopped))
 
@@ -171,15 +191,18 @@ class StaticPodService(EtcdService):
         self._bring_back(self._writers)
 
     def _bring_back(self, files: Sequence[str]) -> tuple[str, ...]:
-        """Move back those of these that ran, the last one first, and return their names."""
-        back = self.visit.output(pod_scripts.RAN, self.recovery_dir, *reversed(files)).decode().splitlines()
-        if back:
-            self._move_back(*back)
-        found = self._find(*back)
-        for file in (file for file in back if file in self._writers):
-            with suppress(NodeFault):  # its manifest is back, whatever is in it
-                self._have_taken_up(self._container_of(file, found.get(file))[1], "")
-        return tuple(map(_name, back))
+        """Restore the manifests of previously running pods in reverse order, and return the component names."""
+        restored = self.visit.output(pod_scripts.RAN, self.recovery_dir, *reversed(files)).decode().splitlines()
+        if restored:
+            self._move_back(*restored)
+        manifest_files = self._find(*restored)
+        for file in restored:
+            if file not in self._writers:
+                continue
+            with suppress(NodeFault):  # the manifest counts as restored even if it is invalid
+                _, program = self._container_of(file, manifest_files.get(file))
+                self._have_taken_up(program, "")
+        return tuple(map(_name, restored))
 
     def writer_log(self, name: str) -> tuple[str, ...]:
         file = next((file for file in self._fenced if _name(file) == name), None)
@@ -193,27 +216,27 @@ class StaticPodService(EtcdService):
             server = describe_pod(file, text)
             if "kube-apiserver" not in (server.pod, server.program):
                 continue
-            done = self.visit.run(scripts.READ_HEAD, self._kubeconfig, str(_KUBECONFIG_BYTES))
-            if done.status != scripts.IS_ABSENT:
-                return ApiAccess(_url_of(server.settings, address=self._address), done.output)
+            result = self.visit.run(scripts.READ_HEAD, self._kubeconfig, str(_KUBECONFIG_BYTES))
+            if result.status != scripts.IS_ABSENT:
+                return ApiAccess(_url_of(server.settings, address=self._address), result.output)
         return None
 
     def stop(self) -> bool:
-        ran, found = self._move_away(self._file, also_find=self._fenced)
-        if self._file not in found:
-            return bool(ran)
-        manifest = self._read(*found.pop(self._file))
+        previously_active, manifest_files = self._move_away(self._file, also_find=self._fenced)
+        if self._file not in manifest_files:
+            return bool(previously_active)
+        manifest = self._read(*manifest_files.pop(self._file))
         containers = [(manifest.container, manifest.program, manifest.signature)]
-        for file, located in found.items():
-            if located[0] == f"{self.recovery_dir}/{file}":
-                with suppress(NodeFault):  # the fence has reported a manifest that cannot be read
-                    containers.append((*self._container_of(file, located), ""))
+        for file, manifest_file in manifest_files.items():
+            if manifest_file.path == f"{self.recovery_dir}/{file}":
+                with suppress(NodeFault):  # an unreadable manifest was already reported during fencing
+                    containers.append((*self._container_of(file, manifest_file), ""))
         self._end(*containers, wait=_KUBELET_ENDS_ETCD_SECONDS, seconds=_ETCD_ENDS_SECONDS)
-        return bool(ran)
+        return bool(previously_active)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
-        found = self._find(self._file).get(self._file)
-        if found is None:
+        manifest_file = self._find(self._file).get(self._file)
+        if manifest_file is None:
             raise self.visit.fault(
                 f"the pod manifest {self._file} was not found in {self._manifests_dir} or in the recovery "
                 f"directories {self._beside}/etcd-dr-*",
@@ -223,17 +246,17 @@ class StaticPodService(EtcdService):
                     ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
                 ),
             )
-        where, text = found
-        manifest = self._read(where, text)
-        if PurePosixPath(where).parent != PurePosixPath(self._manifests_dir):
+        path, text = manifest_file
+        manifest = self._read(path, text)
+        if PurePosixPath(path).parent != PurePosixPath(self._manifests_dir):
             refuse_forced(manifest.launch, node=self.visit.node)
             if joins is not None:
                 self._put_joining(text, joins)
             self._move_back(self._file)
         if self._have_taken_up(manifest.program, manifest.signature):
             return
-        done = self.visit.wait(scripts.AWAIT_THERE, manifest.program, manifest.signature)
-        if done.status == scripts.IS_ABSENT:
+        result = self.visit.wait(scripts.AWAIT_THERE, manifest.program, manifest.signature)
+        if result.status == scripts.IS_ABSENT:
             raise self.visit.fault(
                 "timed out waiting for the kubelet to start etcd",
                 next_step=hint(
@@ -248,29 +271,33 @@ class StaticPodService(EtcdService):
         self.visit.output(pod_scripts.RESTORE, *self._places(self._file))
 
     def _put_joining(self, text: bytes, joins: Mapping[str, Sequence[str]]) -> None:
-        """Put a copy that joins into the place of the manifest that was moved away."""
+        """Replace the manifest in the recovery directory with a copy that makes etcd join the cluster."""
         try:
-            copy = joining(text, joins)
+            join_manifest = joining(text, joins)
         except ManifestUnreadable as error:
             raise self.visit.fault(f"cannot configure etcd to join the cluster: {error}") from error
-        part = f"{self._file}.joining"
-        self.visit.write_file(f"{self.recovery_dir}/{part}", copy, mode="600")
-        self.visit.output(pod_scripts.TAKE_PLACE, *self._places(self._file), part)
+        join_file = f"{self._file}.joining"
+        self.visit.write_file(f"{self.recovery_dir}/{join_file}", join_manifest, mode="600")
+        self.visit.output(pod_scripts.TAKE_PLACE, *self._places(self._file), join_file)
 
     def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _Located]]:
-        """Move these manifests away. Return those that were in place when this recovery did it first, and what `_find`
-        says afterwards of them and of `also_find`."""
-        places = (self._manifests_dir, self._beside, self.recovery_dir)
+        """Move manifests to the recovery directory.
+
+        Returns the names of the files that were in place before the recovery, and the current path and contents of each
+        manifest in `files` and `also_find`.
+        """
+        directories = (self._manifests_dir, self._beside, self.recovery_dir)
         probe = Probe(self.visit, is_for_doctor=False)
-        answers = probe.ask(pod_scripts.MOVE_AWAY, *places, str(len(also_find)), *also_find, *files)
-        return [file for file, ran in zip(files, answers.lines("ran"), strict=True) if ran == "yes"], _found(answers)
+        sections = probe.ask(pod_scripts.MOVE_AWAY, *directories, str(len(also_find)), *also_find, *files)
+        previously_active = [file for file, ran in zip(files, sections.lines("ran"), strict=True) if ran == "yes"]
+        return previously_active, _found(sections)
 
     def _move_back(self, *files: str) -> None:
-        places = (self._manifests_dir, self.recovery_dir)
-        done = self.visit.run(pod_scripts.MOVE_BACK, *places, *files)
-        if done.status == scripts.IS_ABSENT:
+        directories = (self._manifests_dir, self.recovery_dir)
+        result = self.visit.run(pod_scripts.MOVE_BACK, *directories, *files)
+        if result.status == scripts.IS_ABSENT:
             raise self.visit.fault(
-                f"cannot find {', '.join(done.output.decode().splitlines())} in {self._manifests_dir} or in this "
+                f"cannot find {', '.join(result.output.decode().splitlines())} in {self._manifests_dir} or in this "
                 "recovery's directory on the node",
                 next_step=hint(
                     "Another recovery may have moved the pod manifest. To search for the file, run on the node:",
@@ -282,20 +309,23 @@ class StaticPodService(EtcdService):
         return self._manifests_dir, file, self.recovery_dir
 
     def _find(self, *files: str) -> dict[str, _Located]:
-        """Return where these manifests are now, and their texts; without those that are nowhere."""
+        """Return the current path and contents of each manifest, omitting missing files."""
         if not files:
             return {}
         probe = Probe(self.visit, is_for_doctor=False)
         return _found(probe.ask(pod_scripts.FIND_MANIFESTS, self._manifests_dir, self._beside, *files))
 
     def _manifest(self) -> EtcdManifest | None:
-        """Return etcd's manifest, wherever it is now; None: nowhere. Raises NodeFault where it cannot be read."""
-        found = self._find(self._file).get(self._file)
-        return self._read(*found) if found is not None else None
+        """Return etcd's manifest even if a recovery moved it, or None if it is missing.
 
-    def _read(self, where: str, text: bytes) -> EtcdManifest:
+        Raises NodeFault if the manifest is invalid.
+        """
+        manifest_file = self._find(self._file).get(self._file)
+        return self._read(*manifest_file) if manifest_file is not None else None
+
+    def _read(self, path: str, text: bytes) -> EtcdManifest:
         with self._readable(self._file):
-            return read_manifest(text, path=where, read_config=lambda name: self.visit.output(READ_CONFIG, name))
+            return read_manifest(text, path=path, read_config=lambda name: self.visit.output(READ_CONFIG, name))
 
     @contextmanager
     def _readable(self, file: str) -> Iterator[None]:
@@ -308,125 +338,130 @@ class StaticPodService(EtcdService):
             ) from error
 
     def _have_taken_up(self, program: str, signature: str) -> bool:
-        """Restart the kubelet where it has not started a program whose manifest is back; say whether that runs already.
+        """Wait briefly for the program and return True if it starts. Otherwise, restart the kubelet and return False.
 
-        It takes up no manifest that changed before it has reached an API server, and waits for up to five minutes
-        before it starts what ended again and again, also where the manifest was away meanwhile (kuberuntime,
-        doBackOff).
+        The kubelet ignores changed manifests until it has reached an API server. It also backs off for up to five
+        minutes after repeated crashes, even if the manifest was removed in the meantime (kuberuntime, doBackOff).
         """
-        soon = replace(self.visit, until=min(self.visit.until, time.monotonic() + _TAKEN_UP_SECONDS))
-        if soon.wait(scripts.AWAIT_THERE, program, signature).status != scripts.IS_ABSENT:
+        short_session = replace(self.visit, until=min(self.visit.until, time.monotonic() + _TAKEN_UP_SECONDS))
+        if short_session.wait(scripts.AWAIT_THERE, program, signature).status != scripts.IS_ABSENT:
             return True
-        # A restarted kubelet shows its pods to the API before it starts them. Without etcd this node's API server takes the
-        # question and does not answer; once it has ended, the kubelet goes on.
+        # A restarted kubelet reports its pods to the API server before it starts them. Without etcd, that request
+        # hangs, so stop the node's API server to unblock the kubelet.
         if signature:
             self.visit.output(pod_scripts.STOP_CONTAINERS, *map(_name, self._writers))
         self.restart_kubelet()
         return False
 
-    def _container_of(self, file: str, found: _Located | None) -> tuple[str, str]:
+    def _container_of(self, file: str, manifest_file: _Located | None) -> tuple[str, str]:
         """Return the names of a pod's container and program."""
-        if found is not None and file in self._writers:
-            with self._readable(file):
-                return program_of(found[1])
-        if found is not None:
+        if manifest_file is not None:
+            if file in self._writers:
+                with self._readable(file):
+                    return program_of(manifest_file.text)
             with suppress(ManifestUnreadable):
-                return program_of(found[1])
+                return program_of(manifest_file.text)
         return _name(file), _name(file)
 
     def _end(self, *containers: tuple[str, str, str], wait: int, seconds: int) -> None:
-        """Return once these run no more: container, program, and a flag or nothing.
+        """Stop containers and wait until they have exited.
 
-        The kubelet has `wait` seconds to begin with it; then each gets `seconds` to end in order.
+        Each container is given as its name, its program and an identifying flag, which may be empty. Containers that
+        the kubelet has not stopped within `kubelet_wait_seconds` are stopped directly, with `grace_seconds` to shut
+        down.
         """
-        words = [word for container in containers for word in container]
-        done = self.visit.wait(pod_scripts.END_CONTAINERS, str(wait), str(seconds), *words)
-        if done.status != scripts.STILL_RUNS:
+        arguments = [word for container in containers for word in container]
+        result = self.visit.wait(pod_scripts.END_CONTAINERS, str(wait), str(seconds), *arguments)
+        if result.status != scripts.STILL_RUNS:
             return
-        running = [line.split(" ") for line in done.output.decode().splitlines()]
+        running = [line.split(" ") for line in result.output.decode().splitlines()]
         names = " and ".join(name for name, _, _ in running)
         processes = [process for _, process, _ in running if process != "-"]
-        by_hand = (
+        manual_command = (
             f"kill {' '.join(processes)}"
             if processes
             else f"timeout 60 crictl stop --timeout {_ETCD_ENDS_SECONDS} $(crictl ps -q --name '^{running[0][0]}$')"
         )
+        still_running = for_count(
+            len(running), "is still running after its manifest was", "are still running after their manifests were"
+        )
         raise self.visit.fault(
-            f"{names} "
-            f"{for_count(len(running), 'is still running after its manifest was', 'are still running after their manifests were')} "
-            "moved aside",
+            f"{names} {still_running} moved aside",
             next_step=hint(
                 "etcd-dr could not stop the containers because crictl is missing or failed on the node. The kubelet "
                 "does not stop pods until it has connected to an API server. Stop the remaining processes manually "
                 "on the node:",
-                ShellCommand(by_hand),
+                ShellCommand(manual_command),
                 "Then run the same etcd-dr command again.",
             ),
-            context={"said": done.errors[-1000:]},
+            context={"said": result.errors[-1000:]},
         )
 
 
 def _uids(probe: Probe, *programs: tuple[str, str] | None) -> tuple[str, ...]:
-    """Return whom each program runs as, a dash where it does not run, and nothing where that is not known."""
-    words = [word for program in programs for word in program or ("", "")]
-    told = probe.output(scripts.FIND_PROCESSES, *words).decode().split()
-    uids = told if len(told) == len(programs) else ("",) * len(programs)
+    """Return each program's user ID, "-" if it is not running, or an empty string if its state is unknown."""
+    arguments = [word for program in programs for word in program or ("", "")]
+    reported = probe.output(scripts.FIND_PROCESSES, *arguments).decode().split()
+    uids = reported if len(reported) == len(programs) else ("",) * len(programs)
     return tuple(uid if program is not None else "" for uid, program in zip(uids, programs, strict=True))
 
 
-def _with_runtime(seen: NodeReport, answers: Answers) -> NodeReport:
-    units = (unit_state(unit, answers.text(f"runtime:{unit}")) for unit in _RUNTIMES)
+def _with_runtime(report: NodeReport, sections: Answers) -> NodeReport:
+    units = (unit_state(unit, sections.text(f"runtime:{unit}")) for unit in _RUNTIMES)
     return replace(
-        seen,
-        kubelet=unit_state(KUBELET, answers.text("kubelet")),
-        kubelet_log=answers.lines("kubelet_log"),
+        report,
+        kubelet=unit_state(KUBELET, sections.text("kubelet")),
+        kubelet_log=sections.lines("kubelet_log"),
         runtime_units=tuple(unit for unit in units if unit is not None and unit.exists),
-        containers=_containers(answers),
-        log_tail=answers.lines("log") or answers.lines("crictl_log"),
+        containers=_containers(sections),
+        log_tail=sections.lines("log") or sections.lines("crictl_log"),
     )
 
 
-def _containers(answers: Answers) -> Answer[tuple[ContainerStatus, ...]]:
-    text = answers.text("containers")
-    status = answers.status("containers")
+def _containers(sections: Answers) -> Answer[tuple[ContainerStatus, ...]]:
+    text = sections.text("containers")
+    status = sections.status("containers")
     if text is None or status is None:
         return Answer()
     if status in _TIMED_OUT:
         return Answer.failed(Failure(NodeUnreachable.code, "crictl timed out"))
     try:
-        listed = json.loads(text)["containers"] if status == 0 else None
+        containers = json.loads(text)["containers"] if status == 0 else None
     except (ValueError, KeyError, TypeError):
-        listed = None
-    if not isinstance(listed, list):
-        said = (*answers.lines("containers"), *answers.lines("errors:containers"))
+        containers = None
+    if not isinstance(containers, list):
+        output_lines = (*sections.lines("containers"), *sections.lines("errors:containers"))
         return Answer.failed(
-            Failure(NodeFault.code, said[-1].strip() if said else f"crictl exited with status {status}")
+            Failure(NodeFault.code, output_lines[-1].strip() if output_lines else f"crictl exited with status {status}")
         )
-    return Answer(tuple(_container_status(each) for each in listed if isinstance(each, dict)))
+    return Answer(tuple(_container_status(container) for container in containers if isinstance(container, dict)))
 
 
-def _container_status(listed: dict[str, Any]) -> ContainerStatus:
-    metadata = listed.get("metadata")
-    known = metadata if isinstance(metadata, dict) else {}
-    attempt = known.get("attempt")
+def _container_status(container: dict[str, Any]) -> ContainerStatus:
+    metadata = container.get("metadata")
+    fields = metadata if isinstance(metadata, dict) else {}
+    attempt = fields.get("attempt")
     return ContainerStatus(
-        name=str(known.get("name", "")),
-        state=str(listed.get("state", "")),
+        name=str(fields.get("name", "")),
+        state=str(container.get("state", "")),
         attempt=attempt if isinstance(attempt, int) else 0,
     )
 
 
 def _url_of(settings: Mapping[str, str], *, address: str) -> str:
-    """Return where a kube-apiserver with these flags is reached from outside of its node."""
+    """Return the external URL of a kube-apiserver that runs with these flags."""
     advertised = settings.get("advertise-address", "")
     host = advertised if advertised and advertised not in _EVERYWHERE else address
     return f"https://{host_and_port(host, settings.get('secure-port') or _API_PORT)}"
 
 
-def _found(answers: Answers) -> dict[str, _Located]:
-    """Return what pod_scripts.FIND_MANIFESTS answered, by file."""
-    told = ((file, text.partition("\n")) for file, text in answers.below("at:"))
-    return {file: (where, text.encode()) for file, (where, _, text) in told}
+def _found(sections: Answers) -> dict[str, _Located]:
+    """Parse the output of the `FIND_MANIFESTS` script into a mapping keyed by file name."""
+    manifest_files = {}
+    for file, section in sections.below("at:"):
+        path, _, text = section.partition("\n")
+        manifest_files[file] = _Located(path, text.encode())
+    return manifest_files
 
 
 def _program_of(file: str, text: bytes) -> str:

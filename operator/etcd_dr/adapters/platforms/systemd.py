@@ -1,19 +1,20 @@
-"""etcd as a systemd unit: what it starts, and how it is stopped, started, and started differently.
+"""Inspects and controls etcd as a systemd unit.
 
-- Stopped means stopped until this recovery starts it again, over a reboot too: a drop-in with an assertion that cannot
-  hold keeps the unit down, and gives the reason to a person who tries to start it. Masking would not do: a unit file
-  under /etc cannot be masked, and a mask under /run has no force against it (systemctl(1), mask).
-- To join, a drop-in starts the same command with more flags, or with variables from a file where the setting came from
-  the environment (etcd refuses a flag and a variable for the same thing). `restore_launch` removes it.
-- What ran before is noted below `state_dir`, by the recovery's id. A unit that had failed counts as one that ran: it
-  was meant to. One that a person had stopped stays down.
-- Starting does not wait for the unit to be ready: etcd reports that to systemd only once it has a quorum.
+- A drop-in with a failing assertion keeps a unit stopped, even across reboots, and shows the reason to anyone who tries
+  to start it. Masking does not work for unit files under /etc, which also override masks under /run (systemctl(1),
+  mask).
+- To join a cluster, another drop-in adds flags to the command. Settings that came from the environment are overridden
+  in an environment file, because etcd rejects a flag and a variable for the same setting. `restore_launch` removes this
+  drop-in.
+- Each unit's previous state is recorded under `state_dir`, by recovery ID. A failed unit counts as running, and a
+  manually stopped unit stays stopped.
+- Starting a unit does not wait for readiness, because etcd reports readiness only after it has quorum.
 
-What systemd prints (systemd.service(5), systemd.exec(5)):
-- `systemctl show` has ExecStart as `{ path=… ; argv[]=… ; …}`: specifiers are expanded there, variables are not.
-- `systemctl cat` has the unit and its drop-ins as written, each after a line `# /path`.
-- An empty `ExecStart=` forgets the ones before it; of several environment files a later one wins, and files win over
-  `Environment=`.
+The parsers rely on the following behavior (systemd.service(5), systemd.exec(5)):
+
+- `systemctl show` prints ExecStart as `{ path=… ; argv[]=… ; …}`. It expands specifiers but not variables.
+- `systemctl cat` prints the unit and its drop-ins verbatim, each preceded by a `# /path` line.
+- An empty `ExecStart=` clears earlier commands. Later environment files override earlier files and `Environment=`.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _FILE = re.compile(r"(.+?) \(ignore_errors=(?:yes|no)\)")
 _JOIN_MARK = "zy-etcd-dr-join-"
 _SHOW = 'systemctl show -p "$2" -- "$1"\n'
 _CAT = 'systemctl cat -- "$1"\n'
-# $1 unit, $2 recovery, $3 drop-ins, $4 state.
+# Stops and fences a unit, and prints whether it was running. Arguments: UNIT RECOVERY_ID DROP_IN_DIR STATE_DIR.
 _STOP = f"""\
 ran=$4/$2/$1.ran
 if [ ! -e "$ran" ]; then
@@ -56,7 +57,8 @@ if [ ! -e "$ran" ]; then
   settle "$4/$2"
 fi
 mkdir -p -- "$3/$1.d"
-printf '[Unit]\\n# Written by etcd-dr. Recovery %s keeps this unit stopped until it finishes.\\nAssertPathExists=%s\\n' \\
+printf '[Unit]\\n# Written by etcd-dr. Recovery %s keeps this unit stopped until it finishes.\\n\
+AssertPathExists=%s\\n' \\
   "$2" "/etcd-dr-recovery-$2-keeps-this-unit-down" > "$3/$1.d/zz-etcd-dr-$2.conf.part"
 mv -f -- "$3/$1.d/zz-etcd-dr-$2.conf.part" "$3/$1.d/zz-etcd-dr-$2.conf"
 settle "$3/$1.d/zz-etcd-dr-$2.conf" "$3/$1.d"
@@ -76,7 +78,7 @@ while :; do
 done
 cat -- "$ran"
 """
-# $1 unit, $2 recovery, $3 drop-ins, $4 state.
+# Removes this recovery's fence and starts the unit. Arguments: UNIT RECOVERY_ID DROP_IN_DIR STATE_DIR.
 _START = f"""\
 rm -f -- "$3/$1.d/zz-etcd-dr-$2.conf"
 for other in "$3/$1.d"/zz-etcd-dr-*.conf; do
@@ -106,13 +108,13 @@ if [ -e "$3/$1.d/{_JOIN_MARK}$2.conf" ]; then
   systemctl daemon-reload
 fi
 """
-# The program's text where it is a script, else nothing.
+# Prints the contents of the program $1 if it is a script.
 _READ_SCRIPT = """\
 program=$(command -v -- "$1") || exit 0
 case $(head -c 2 -- "$program" | tr -d '\\000') in '#!') head -c 65536 -- "$program" ;; esac
 """
 _LOG = f'{scripts.JOURNAL}journal "$1" "$2"0 | {scripts.OWN_LINES}\n'
-# $1 unit, $2 drop-in directory, $3 the unit's properties, then the writers' units.
+# Prints the active fences and the state of the units. Arguments: ETCD_UNIT DROP_IN_DIR PROPERTIES WRITER_UNIT...
 _LOOK = """\
 section fences
 for file in "$2/"*.d/zz-etcd-dr-*.conf; do
@@ -128,17 +130,17 @@ for unit in "$@"; do asked "writer:$unit" systemctl show -p "$properties" -- "$u
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """A unit's properties, by systemd's names; `environment_files` in systemd's order."""
+    """The properties of a systemd unit, and its environment files in the order in which systemd reads them."""
 
     properties: Mapping[str, str]
     environment_files: tuple[str, ...]
 
     @classmethod
     def parse(cls, shown: str) -> Unit:
-        """Return the unit from `systemctl show`."""
+        """Parse the output of `systemctl show`."""
         pairs = [line.partition("=")[::2] for line in shown.splitlines() if "=" in line]
         files = [_FILE.fullmatch(value) for name, value in pairs if name == "EnvironmentFiles"]
-        return cls(dict(pairs), tuple(found[1] for found in files if found is not None))
+        return cls(dict(pairs), tuple(match[1] for match in files if match is not None))
 
     def get(self, name: str) -> str:
         return self.properties.get(name, "")
@@ -154,34 +156,32 @@ class Unit:
 
     @property
     def owner(self) -> str:
-        """`user:group`, as chown takes it; empty for root."""
+        """The unit's `user:group` in chown format, or an empty string if it runs as root by default."""
         return f"{self.get('User')}:{self.get('Group')}" if self.get("User") else ""
 
     def server(self, environment_files: Iterable[str]) -> Server | None:
-        """Return the server of a distribution that it starts; None: it starts something else."""
+        """Return the Kubernetes distribution server that this unit starts, or None if it starts another program."""
         server = server_started_by(self.command(self.environment(environment_files)))
         return replace(server, environment_files=self.environment_files) if server is not None else None
 
     def settings(self, environment_files: Iterable[str], *, script: bytes = b"") -> tuple[str, EtcdSettings]:
-        """Return the program and what it is started with; the files' contents come in systemd's order.
+        """Return the unit's program and etcd settings.
 
-        `script` is the program itself where it is one.
+        `environment_files` provides the contents of the environment files in order. If the program is a wrapper script,
+        pass its contents as `script`.
         """
         environment = self.environment(environment_files)
         command = self.command(environment)
         program = command[0] if command else ""
         is_etcd = PurePosixPath(program).name == "etcd"
-        hidden = (
-            hidden_by(program, script)
-            if is_etcd
-            else (
-                f"the unit runs {program} instead of running etcd directly"
-                if program
-                else "the unit has no start command"
-            )
-        )
+        if is_etcd:
+            uncertainty = hidden_by(program, script)
+        elif program:
+            uncertainty = f"the unit runs {program} instead of running etcd directly"
+        else:
+            uncertainty = "the unit has no start command"
         variables = {name: value for name, value in environment.items() if name.startswith("ETCD_")}
-        return program, EtcdSettings(command[1:] if is_etcd else (), variables, hidden=hidden)
+        return program, EtcdSettings(command[1:] if is_etcd else (), variables, hidden=uncertainty)
 
     def environment(self, files: Iterable[str]) -> dict[str, str]:
         """Return the unit's variables, given the contents of its environment files."""
@@ -195,34 +195,34 @@ class Unit:
         return environment
 
     def command(self, environment: Mapping[str, str]) -> list[str]:
-        """Return the words of the last command that it starts, variables put in."""
-        found = _ARGV.findall(self.get("ExecStart"))
+        """Return the last ExecStart command as a list of words, with variables expanded."""
+        commands = _ARGV.findall(self.get("ExecStart"))
         words: list[str] = []
-        for word in found[-1].split() if found else ():
-            whole = re.fullmatch(r"\$(\w+)", word)
-            if whole is not None:  # a word that is only $NAME becomes as many words as its value has
-                words += shlex.split(environment.get(whole[1], ""))
+        for word in commands[-1].split() if commands else ():
+            bare_variable = re.fullmatch(r"\$(\w+)", word)
+            if bare_variable is not None:  # systemd splits the value of a standalone $NAME into words
+                words += shlex.split(environment.get(bare_variable[1], ""))
             else:
-                words.append(_REFERENCE.sub(lambda at: environment.get(at[1] or at[2], ""), word))
+                words.append(_REFERENCE.sub(lambda match: environment.get(match[1] or match[2], ""), word))
         return words
 
 
 def read_settings(
     unit: Unit,
-    read: Callable[[Iterable[str]], dict[str, str]],
+    read_files: Callable[[Iterable[str]], dict[str, str]],
     *,
     read_config: Callable[[str], bytes],
     read_script: Callable[[str], bytes] = lambda _: b"",
 ) -> tuple[str, EtcdSettings, dict[str, str]]:
-    """Return the program, what it is started with, and the files that this is set in, by path.
+    """Return the unit's program, its etcd settings, and the contents of the files that define them by path.
 
-    `read` returns the texts of files, `read_config` what READ_CONFIG prints of one, `read_script` the
-    text of a program that is a script.
+    `read_files` returns file contents by path. `read_config` runs the `READ_CONFIG` script for a path. `read_script`
+    returns the contents of a program if it is a script.
     """
-    files = read(unit.environment_files)
+    files = read_files(unit.environment_files)
     if server := unit.server(files.values()):
-        said = read([server.distribution.settings, f"{server.distribution.settings}.d/*.yaml"])
-        server = with_settings(server, map(settings_in, said.values()))
+        server_configs = read_files([server.distribution.settings, f"{server.distribution.settings}.d/*.yaml"])
+        server = with_settings(server, map(settings_in, server_configs.values()))
         program = ""
         settings = EtcdSettings([f"--config-file={server.data_dir}/config"], {}, server=server)
     else:
@@ -233,7 +233,7 @@ def read_settings(
     if settings.config_file:
         path = _absolute(unit, settings.config_file)
         config = ConfigFile.told(path, read_config(path))
-        # A file that lay in the data is gone with them.
+        # The distribution stores this file in the data directory, so it is lost along with the data.
         if server is not None and config.fault is not None and config.fault.is_missing:
             return program, EtcdSettings([f"--data-dir={server.data_dir}"], {}, server=server), files
         settings = replace(settings, config=config)
@@ -242,9 +242,9 @@ def read_settings(
 
 
 def launch_of(unit: Unit, settings: EtcdSettings, files: Mapping[str, str]) -> Launch | None:
-    """Return how it is started; None where not even its data directory is known. `files` as for `EtcdSettings.launch`.
+    """Return etcd's startup configuration, or None if its data directory is unknown.
 
-    Relative directories are below the unit's working directory.
+    Relative paths are resolved against the unit's working directory. `files` is passed to `EtcdSettings.launch`.
     """
     if not settings.knows_data_dir:
         return None
@@ -263,8 +263,8 @@ def _absolute(unit: Unit, path: str) -> str:
 
 
 def parse_environment_file(text: str) -> dict[str, str]:
-    """Return the assignments of an EnvironmentFile: comments, quotes and continued lines understood."""
-    found = {}
+    """Parse a systemd EnvironmentFile, handling comments, quotes and line continuations."""
+    variables = {}
     for line in text.replace("\\\n", "").splitlines():
         name, equals, value = line.strip().partition("=")
         if not equals or name.startswith(("#", ";")):
@@ -272,40 +272,40 @@ def parse_environment_file(text: str) -> dict[str, str]:
         value = value.strip()
         if len(value) >= 2 and value[0] == value[-1] and value[0] in "'\"":
             value = value[1:-1]
-        found[name.strip()] = value
-    return found
+        variables[name.strip()] = value
+    return variables
 
 
-def files_of(cat: str) -> dict[str, str]:
+def files_of(cat_output: str) -> dict[str, str]:
     """Return the files that `systemctl cat` printed, by path."""
-    found: dict[str, list[str]] = {}
+    lines_by_path: dict[str, list[str]] = {}
     lines: list[str] = []
-    for line in cat.splitlines():
+    for line in cat_output.splitlines():
         if line.startswith("# /"):
-            lines = found.setdefault(line.removeprefix("# "), [])
+            lines = lines_by_path.setdefault(line.removeprefix("# "), [])
         else:
             lines.append(line)
-    return {path: "\n".join(text) for path, text in found.items()}
+    return {path: "\n".join(text) for path, text in lines_by_path.items()}
 
 
-def exec_start_as_written(cat: str, *, without: str) -> str:
-    """Return the last ExecStart of `systemctl cat`, as written; files whose name holds `without` do not count."""
-    found = ""
-    counts = True
+def exec_start_as_written(cat_output: str, *, without: str) -> str:
+    """Return the last ExecStart value in `systemctl cat` output, ignoring files whose path contains `exclude`."""
+    exec_start = ""
+    is_included = True
     section = ""
-    for line in cat.replace("\\\n", " ").splitlines():
+    for line in cat_output.replace("\\\n", " ").splitlines():
         if line.startswith("# /"):
-            counts = without not in line
+            is_included = without not in line
             section = ""
         elif line.startswith("["):
             section = line.strip()
-        elif counts and section == "[Service]" and line.partition("=")[0].strip() == "ExecStart":
-            found = line.partition("=")[2].strip()
-    return found
+        elif is_included and section == "[Service]" and line.partition("=")[0].strip() == "ExecStart":
+            exec_start = line.partition("=")[2].strip()
+    return exec_start
 
 
 def joining_drop_in(exec_start: str, flags: Sequence[str], *, environment_file: str | None) -> str:
-    """Return the drop-in that starts the same command with more flags, and with variables from a file."""
+    """Return a drop-in that appends flags to the start command and optionally adds an environment file."""
     lines = [
         "# Written by etcd-dr so that etcd joins an existing cluster. `etcd-dr recover abort` removes this file.",
         "[Service]",
@@ -318,18 +318,18 @@ def joining_drop_in(exec_start: str, flags: Sequence[str], *, environment_file: 
 
 
 def _quoted(word: str) -> str:
-    """Quote for a unit file, where % and $ mean something."""
+    """Quote an argument for a unit file, escaping specifiers (%) and variable references ($)."""
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
     return f'"{escaped}"'
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
-    return open_over_ssh(section, cancellation, make=lambda visit, **_: SystemdService(visit, section.systemd))
+    return open_over_ssh(section, cancellation, make=lambda session, **_: SystemdService(session, section.systemd))
 
 
 @dataclass(frozen=True, slots=True)
 class _Started:
-    """What a unit starts, and with what."""
+    """A systemd unit with the program and etcd settings that it starts."""
 
     unit: Unit
     program: str
@@ -337,74 +337,87 @@ class _Started:
 
 
 class SystemdService(EtcdService):
+    """Controls the etcd systemd unit on one node."""
+
     def __init__(self, visit: Visit, settings: SystemdSection) -> None:
         super().__init__(visit)
         self._settings = settings
         self._unit = settings.unit
 
     def read(self, probe: Probe) -> NodeReport:
-        seen, started = self._set_up(probe)
-        if started is not None:
-            is_told = started.program and not started.settings.hidden
-            version = printed_version(probe.output(PRINT_VERSION, started.program)) if is_told else None
-            seen = probe.with_data(replace(seen, etcd_version=version), self.look_at_data)
-        return replace(seen, log_tail=probe.log(_LOG, self._unit))
+        report, startup = self._set_up(probe)
+        if startup is not None:
+            version = None
+            if startup.program and not startup.settings.hidden:
+                version = printed_version(probe.output(PRINT_VERSION, startup.program))
+            report = probe.with_data(replace(report, etcd_version=version), self.look_at_data)
+        return replace(report, log_tail=probe.log(_LOG, self._unit))
 
     def _set_up(self, probe: Probe) -> tuple[NodeReport, _Started | None]:
-        """Return what systemd tells, and what the unit starts; None: there is none. Raises NodeError
-        for a recovery where it does not tell."""
-        wanted = self._unit, self._settings.drop_ins, f"{PROPERTIES},Result,NRestarts", *self._settings.writers
-        answers, seen = probe.begin(_LOOK, *wanted)
-        if not probe.is_for_doctor:  # a writer that systemd does not tell of may run
-            for asked in ("unit", *(f"writer:{name}" for name in self._settings.writers)):
-                status = answers.status(asked)
-                errors = answers.text(f"errors:{asked}") or ""
+        """Return a node report and the unit's startup settings, which are None if the unit does not exist.
+
+        Raises NodeError if systemd cannot be queried, unless the probe is for the `doctor` command.
+        """
+        arguments = self._unit, self._settings.drop_ins, f"{PROPERTIES},Result,NRestarts", *self._settings.writers
+        sections, report = probe.begin(_LOOK, *arguments)
+        if not probe.is_for_doctor:  # a writer whose state is unknown may still be running
+            for section_name in ("unit", *(f"writer:{name}" for name in self._settings.writers)):
+                status = sections.status(section_name)
+                errors = sections.text(f"errors:{section_name}") or ""
                 checked(
-                    Completed(1 if status is None else status, errors=errors), node=self.visit.node, doing=seen.place
+                    Completed(1 if status is None else status, errors=errors), node=self.visit.node, doing=report.place
                 )
-        shown = answers.text("unit") or ""
-        unit = Unit.parse(shown)
-        writers = [(name, Unit.parse(text)) for name, text in answers.below("writer:")]
-        seen = replace(
-            seen,
-            unit=unit_state(self._unit, shown),
+
+        show_output = sections.text("unit") or ""
+        unit = Unit.parse(show_output)
+        writers = [(name, Unit.parse(text)) for name, text in sections.below("writer:")]
+        report = replace(
+            report,
+            unit=unit_state(self._unit, show_output),
             writers={_name(name): writer.main_pid != 0 for name, writer in writers if writer.exists},
         )
         if not unit.exists:
-            return replace(
-                seen, why_unknown="" if probe.is_for_doctor else f"the unit {self._unit} does not exist"
-            ), None
+            reason = "" if probe.is_for_doctor else f"the unit {self._unit} does not exist"
+            return replace(report, why_unknown=reason), None
+
         program, settings, files = read_settings(
             unit,
             lambda names: probe.read_files(*names),
             read_config=partial(probe.output, READ_CONFIG),
             read_script=partial(probe.output, _READ_SCRIPT),
         )
-        launch = launch_of(unit, settings, {**files_of(answers.text("written") or ""), **files})
-        seen = with_setup(replace(seen, is_running=unit.main_pid != 0), settings, launch)
-        return seen, _Started(unit, program, settings)
+        launch = launch_of(unit, settings, {**files_of(sections.text("written") or ""), **files})
+        report = with_setup(replace(report, is_running=unit.main_pid != 0), settings, launch)
+        return report, _Started(unit, program, settings)
 
     def runs(self) -> bool | None:
         unit = self._show(self._unit)
         return unit.main_pid != 0 if unit.exists else None
 
     def launch(self) -> tuple[Launch | None, str]:
-        seen, started = self._set_up(Probe(self.visit, is_for_doctor=False))
-        return seen.etcd, started.unit.owner if started is not None else ""
+        report, startup = self._set_up(Probe(self.visit, is_for_doctor=False))
+        return report.etcd, startup.unit.owner if startup is not None else ""
 
     def fence_writers(self) -> tuple[str, ...]:
-        return tuple(_name(name) for name in self._settings.writers if self._show(name).exists and self._stop(name))
+        stopped = []
+        for name in self._settings.writers:
+            if not self._show(name).exists:
+                continue
+            was_running = self._stop(name)
+            if was_running:
+                stopped.append(_name(name))
+        return tuple(stopped)
 
     def lift_fence(self) -> tuple[str, ...]:
-        back = []
+        restarted = []
         for name in reversed(self._settings.writers):
-            ran = self.visit.output(_RAN, *self._places(name)).strip()
-            if ran == b"yes":
+            was_running = self.visit.output(_RAN, *self._places(name)).strip()
+            if was_running == b"yes":
                 self._start(name)
-                back.append(_name(name))
-            elif ran == b"no":
+                restarted.append(_name(name))
+            elif was_running == b"no":
                 self.visit.output(_UNFENCE, *self._places(name))
-        return tuple(back)
+        return tuple(restarted)
 
     def writer_log(self, name: str) -> tuple[str, ...]:
         unit = next((unit for unit in self._settings.writers if _name(unit) == name), None)
@@ -414,13 +427,13 @@ class SystemdService(EtcdService):
         return self._stop(self._unit)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
-        seen, started = self._set_up(Probe(self.visit, is_for_doctor=False))
-        if started is None:
-            raise self.visit.fault(seen.problem)
-        if started.unit.main_pid == 0:
-            refuse_forced(seen.etcd, node=self.visit.node)
+        report, startup = self._set_up(Probe(self.visit, is_for_doctor=False))
+        if startup is None:
+            raise self.visit.fault(report.problem)
+        if startup.unit.main_pid == 0:
+            refuse_forced(report.etcd, node=self.visit.node)
             if joins is not None:
-                self._write_joining(started.settings, joins)
+                self._write_joining(startup.settings, joins)
         self._start(self._unit)
 
     def restore_launch(self) -> None:
@@ -429,33 +442,37 @@ class SystemdService(EtcdService):
     def _write_joining(self, settings: EtcdSettings, joins: Mapping[str, Sequence[str]]) -> None:
         if settings.problem:
             raise self.visit.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
-        how = settings.joining(joins)
-        cat = self.visit.output(_CAT, self._unit).decode(errors="replace")
-        variables = None
-        if how.environment:
-            variables = f"{self._settings.state_dir}/{self.visit.recovery_id}/{self._unit}.joining.env"
-            body = "".join(f'{key}="{value}"\n' for key, value in how.environment.items())
-            self.visit.write_file(variables, body.encode(), mode="644")
-        drop_in = joining_drop_in(exec_start_as_written(cat, without=_JOIN_MARK), how.flags, environment_file=variables)
+        join_settings = settings.joining(joins)
+        cat_output = self.visit.output(_CAT, self._unit).decode(errors="replace")
+        environment_file = None
+        if join_settings.environment:
+            environment_file = f"{self._settings.state_dir}/{self.visit.recovery_id}/{self._unit}.joining.env"
+            body = "".join(f'{key}="{value}"\n' for key, value in join_settings.environment.items())
+            self.visit.write_file(environment_file, body.encode(), mode="644")
+        drop_in = joining_drop_in(
+            exec_start_as_written(cat_output, without=_JOIN_MARK),
+            join_settings.flags,
+            environment_file=environment_file,
+        )
         path = f"{self._settings.drop_ins}/{self._unit}.d/{_JOIN_MARK}{self.visit.recovery_id}.conf"
         self.visit.write_file(path, drop_in.encode(), mode="644")
 
     def _stop(self, name: str) -> bool:
-        done = self.visit.wait(_STOP, *self._places(name))
-        if done.status == scripts.STILL_RUNS:
+        result = self.visit.wait(_STOP, *self._places(name))
+        if result.status == scripts.STILL_RUNS:
             raise self.visit.fault(f"timed out waiting for {name} to stop", next_step=_look_there(name))
-        return done.output.strip() == b"yes"
+        return result.output.strip() == b"yes"
 
     def _start(self, name: str) -> None:
-        done = self.visit.wait(_START, *self._places(name))
-        if done.status == scripts.IN_THE_WAY:
+        result = self.visit.wait(_START, *self._places(name))
+        if result.status == scripts.IN_THE_WAY:
             raise self.visit.fault(
-                f"another recovery is preventing {name} from starting (drop-in file {done.output.decode().strip()})",
+                f"another recovery is preventing {name} from starting (drop-in file {result.output.decode().strip()})",
                 next_step=hint(
                     "Finish or abort the other recovery first. To find it, run:", ShellCommand("etcd-dr recover status")
                 ),
             )
-        if done.status == scripts.IS_ABSENT:
+        if result.status == scripts.IS_ABSENT:
             raise self.visit.fault(
                 f"{name} was started, but it has no running process",
                 next_step=_look_there(name),

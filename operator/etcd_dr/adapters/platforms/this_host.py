@@ -22,7 +22,7 @@ _SSH_CONFIG_SECONDS = 5.0
 
 
 class NodeShell(LocalShell):
-    """The shell of a control-plane node that is this machine."""
+    """A shell for the control-plane node on which etcd-dr itself is running."""
 
     # The data directories of all members are built from one hard-linked database. Streaming this member's directory,
     # as for any other node, keeps the running etcd from writing to the other members' copy.
