@@ -6,7 +6,7 @@ healthy programs also print warnings. Section headers start with a random marker
 for a header.
 
 Commands that may hang (the container runtime, systemd, disk access) run last and have their own timeouts. `set -e` is
-disabled so that one failed check does not prevent the others. Private keys are never read.
+disabled so that one failed check does not prevent the others. Key files (`*.key`, `*-key.pem`) are never read.
 """
 
 from __future__ import annotations

@@ -87,7 +87,10 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
 
 
 def host_path(text: bytes, path: str) -> str:
-    """Return the host path of a file in the pod's first container. Raises ManifestUnreadable if it has none."""
+    """Return the host path of a file in the pod's first container.
+
+    Raises ManifestUnreadable if the file is not on a hostPath volume.
+    """
     pod = _load(text)
     return _on_host(pod, _containers(pod)[0], path)
 

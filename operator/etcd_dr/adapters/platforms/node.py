@@ -177,8 +177,8 @@ class ShellNode:
                 next_step=hint(
                     "Nothing has been changed yet. The recovery needs to rename this directory, but mount points "
                     "cannot be renamed.",
-                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(inspected.fixed).parent} instead, "
-                    f"and move the disk's files into {inspected.fixed}. Then resume the recovery.",
+                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(inspected.fixed).parent} "
+                    f"instead, and move the disk's files into {inspected.fixed}. Then resume the recovery.",
                     "Alternatively, download a snapshot with `etcd-dr snapshot fetch` and restore this member "
                     "manually.",
                 ),

@@ -95,7 +95,7 @@ def test_recovery_starts_etcd_with_the_flags_of_the_script(api, pods, node, monk
     api.documents.make_pod("etcd-1")
     changes = []
     monkeypatch.setattr(pods.gate, "hold", lambda **_: pods.api.statefulset())
-    monkeypatch.setattr(pods.gate, "make_anew", lambda _, changed, **__: changes.append(changed))
+    monkeypatch.setattr(pods.gate, "recreate", lambda _, changed, **__: changes.append(changed))
     monkeypatch.setattr(pods.gate, "start", lambda *_, **__: None)
 
     node.start_etcd(recovery_id="r1", deadline=DEADLINE)

@@ -13,7 +13,8 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.kubernetes import stream
 from etcd_dr.adapters.platforms import keeper
-from etcd_dr.adapters.platforms.pods import Gate, PodNode, Pods
+from etcd_dr.adapters.platforms.pods import PodNode, Pods
+from etcd_dr.adapters.platforms.scheduling_gate import Gate
 from etcd_dr.adapters.platforms.selinux import Levels
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault

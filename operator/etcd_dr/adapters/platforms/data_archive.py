@@ -1,0 +1,154 @@
+"""Builds the tar stream that transfers a data directory to a node (see `scripts.RECEIVE`).
+
+The archive ends with the SHA-256 digests of its files, which the node verifies before it installs the data. If the node
+has downloaded the snapshot itself, only the changed blocks of the database are sent. Block checksums only select those
+blocks. The digest of the entire database is still verified.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import os
+import tarfile
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+from etcd_dr.adapters.fetcher import BLOCK_BYTES, checksum
+from etcd_dr.adapters.platforms import scripts
+from etcd_dr.adapters.programs import Feed, Write
+from etcd_dr.domain.database import DATABASE
+
+_READ_BYTES = 1 << 20
+_BLOCKS_OF_A_PIECE = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """The blocks in which a restored database differs from its snapshot, and the database's hex SHA-256 digest."""
+
+    blocks: Sequence[int]
+    digest: str
+
+
+def archive_of(source: Path, delta: Difference | None = None) -> Feed:
+    """Return a callable that streams the directory as a tar archive, with the file digests at the end.
+
+    If `delta` is given, the archive contains only the changed blocks of the database.
+    """
+
+    def write_archive(write: Write) -> None:
+        # Avoid tarfile's stream mode ("w|"), which copies its buffer on every write.
+        with tarfile.TarFile(
+            fileobj=_Sink(write), mode="w", format=tarfile.GNU_FORMAT, copybufsize=_READ_BYTES
+        ) as archive:
+            digests = []
+            sizes = []
+            for directory, subdirectories, files in os.walk(source):
+                subdirectories.sort()
+                relative_dir = Path(directory).relative_to(source)
+                entry = tarfile.TarInfo(str(relative_dir))
+                entry.type = tarfile.DIRTYPE
+                entry.mode = 0o700
+                archive.addfile(entry)
+                for name in sorted(files):
+                    if delta is not None and relative_dir / name == Path(DATABASE):
+                        for number, chunk in _pieces(source / DATABASE, delta.blocks):
+                            archive.addfile(_file_entry(f"{scripts.PIECE}{number}", len(chunk)), io.BytesIO(chunk))
+                        digests.append(f"{delta.digest}  ./{DATABASE}\n")
+                        continue
+                    with Path(directory, name).open("rb") as file:
+                        size = os.fstat(file.fileno()).st_size
+                        content_size = _end_of_content(file, size) if name.endswith(".wal") else size
+                        reader = _Digesting(file)
+                        archive.addfile(_file_entry(str(relative_dir / name), content_size), reader)
+                    digests.append(f"{reader.digest.hexdigest()}  ./{relative_dir / name}\n")
+                    if content_size < size:
+                        sizes.append(f"{size} ./{relative_dir / name}\n")
+            for name, lines in ((scripts.SIZES, sizes), (scripts.DIGESTS, digests)):
+                listing = "".join(lines).encode()
+                archive.addfile(_file_entry(name, len(listing)), io.BytesIO(listing))
+
+    return write_archive
+
+
+def _pieces(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
+    """Yield the first block number and the contents of each run of adjacent blocks.
+
+    Adjacent blocks are merged because the node starts a process for each chunk.
+    """
+
+    def chunk_key(indexed_block: tuple[int, int]) -> tuple[int, int]:
+        index, number = indexed_block
+        # The difference between block number and index is constant within a run of adjacent blocks.
+        return number - index, number // _BLOCKS_OF_A_PIECE
+
+    runs = groupby(enumerate(blocks), key=chunk_key)
+    with path.open("rb") as file:
+        for _, run in runs:
+            numbers = [number for _, number in run]
+            file.seek(numbers[0] * BLOCK_BYTES)
+            yield numbers[0], file.read(len(numbers) * BLOCK_BYTES)
+
+
+def compute_checksums(path: Path) -> tuple[list[bytes], str]:
+    """Return the checksum of each block and the SHA-256 digest of the entire file."""
+    checksums = []
+    digest = hashlib.sha256()
+    with path.open("rb") as file:
+        while block := file.read(BLOCK_BYTES):
+            checksums.append(checksum(block))
+            digest.update(block)
+    return checksums, digest.hexdigest()
+
+
+def _end_of_content(file: io.BufferedReader, size: int) -> int:
+    """Return the file's size without trailing all-zero blocks, and rewind the file."""
+    end = size
+    while end > 0:
+        start = (end - 1) // _READ_BYTES * _READ_BYTES
+        file.seek(start)
+        if file.read(end - start) != bytes(end - start):
+            break
+        end = start
+    file.seek(0)
+    return end
+
+
+def _file_entry(name: str, size: int) -> tarfile.TarInfo:
+    entry = tarfile.TarInfo(name)
+    entry.size = size
+    entry.mode = 0o600
+    return entry
+
+
+class _Digesting:
+    """A file that is hashed as it is read."""
+
+    def __init__(self, file: io.BufferedReader) -> None:
+        self._file = file
+        self.digest = hashlib.sha256()
+
+    def read(self, size: int = -1) -> bytes:
+        chunk = self._file.read(size)
+        self.digest.update(chunk)
+        return chunk
+
+
+class _Sink(io.RawIOBase):
+    """Adapts a write callback to the file interface that tarfile requires."""
+
+    def __init__(self, write: Write) -> None:
+        self._write = write
+        self._written = 0
+
+    def tell(self) -> int:
+        return self._written
+
+    def write(self, chunk: Any) -> int:
+        self._write(chunk)
+        self._written += len(chunk)
+        return len(chunk)

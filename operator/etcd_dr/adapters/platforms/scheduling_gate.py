@@ -1,0 +1,357 @@
+"""Stops and starts individual pods of a StatefulSet with a scheduling gate.
+
+A StatefulSet recreates a deleted pod within a second, on an empty PVC if necessary. A scheduling gate is therefore
+added to the pod template first (see `domain.nodes.statefulset`). Deleting a pod then stops the member, because the new
+pod is not scheduled. Removing the gate from that pod starts the member.
+
+- The StatefulSet is never scaled down, which could delete PVCs. Pods are never force-deleted, because they may still
+  be running on their nodes.
+- With the OrderedReady policy, the controller creates a pod only after its predecessors are ready. This module creates
+  such pods in the same way (pkg/controller/statefulset, newStatefulSetPod), so probes and policy need no changes.
+- The flags for joining a cluster are in the template only while the joining pod is created. etcd ignores them after it
+  has data.
+- Releasing the gate restores the original template. Pods are labeled with that template's revision before the update
+  strategy is restored, so they do not restart.
+- All state is stored in annotations on the StatefulSet, so a recovery can be resumed from any machine.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
+from etcd_dr.adapters.platforms.keeper import (
+    LOOK_EVERY_SECONDS,
+    why_not_running,
+)
+from etcd_dr.domain.nodes.statefulset import (
+    GATE,
+    Document,
+    StatefulSet,
+    StatefulSetReport,
+    annotation,
+    is_gated,
+)
+from etcd_dr.errors import (
+    NodeFault,
+    ResourceConflict,
+    ResourceMissing,
+)
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Cancellation, raise_if_cancelled
+
+T = TypeVar("T")
+
+_REVISION = "controller-revision-hash"
+LAST_LOG_ANNOTATION = "etcd-dr.io/last-log"
+"""The annotation on a gated pod that stores the log tail of the failed pod that it replaced."""
+_CONFLICTS = 20
+
+
+class Gate:
+    """Stops and starts the pods of one StatefulSet by adding and removing a scheduling gate.
+
+    All members share the pod template, so a lock serializes changes to it. `until` is a deadline on the monotonic
+    clock. Methods can raise KubernetesError, NodeFault or Cancelled.
+    """
+
+    def __init__(self, pods: StatefulSetApi, cancellation: Cancellation) -> None:
+        self.pods = pods
+        self._cancellation = cancellation
+        self._turn = threading.RLock()
+
+    def hold(
+        self, *, recovery_id: str = "", report: StatefulSetReport | None = None, scales_up: bool = False, until: float
+    ) -> StatefulSet:
+        """Add the gate to the pod template, and return the StatefulSet after its controller has observed the change.
+
+        The first call of a recovery records which members in `report` were supposed to be running. If `scales_up` is
+        true, a StatefulSet that was scaled to zero gets one replica per member.
+        """
+
+        def build_patch(statefulset: StatefulSet) -> Document:
+            if not statefulset.is_held:
+                self.pods.need_gates()
+            notes = {"updateStrategy": statefulset.spec.get("updateStrategy"), "ran": {}, **statefulset.notes}
+            if report is not None and recovery_id not in notes["ran"]:
+                waiting = {name for name, pod in report.pods.items() if is_gated(pod)}
+                running_members = [name for name in report.members if statefulset.replicas and name not in waiting]
+                notes["ran"] = {**notes["ran"], recovery_id: running_members}
+
+            replicas = len(report.members) if report is not None and scales_up else statefulset.replicas
+            is_done = (
+                statefulset.is_held
+                and statefulset.spec["updateStrategy"]["type"] == "OnDelete"
+                and statefulset.notes == notes
+            )
+            if (
+                is_done
+                and replicas == statefulset.replicas
+                and not annotation(statefulset.spec["template"]).get("container")
+            ):
+                return {}
+            strategy = {"type": "OnDelete", "rollingUpdate": None}
+            spec = {"updateStrategy": strategy, "template": _template(statefulset, is_held=True), "replicas": replicas}
+            return {"metadata": {"annotations": {GATE: json.dumps(notes)}}, "spec": spec}
+
+        return self._change(build_patch, until=until)
+
+    def stop(self, name: str, *, until: float) -> None:
+        """Replace the pod with a gated pod, and wait until that pod and its PVCs exist.
+
+        The pod template must already have the gate. If the StatefulSet is scaled to zero, wait until the pod is gone.
+        """
+        self._replace(name, is_right=is_gated, until=until)
+
+    def recreate(self, name: str, changed: Document, *, until: float) -> None:
+        """Recreate a gated pod with `overrides` applied to the fields of its etcd container."""
+
+        def build_patch(statefulset: StatefulSet) -> Document:
+            return {"spec": {"template": _template(statefulset, is_held=True, changed=changed)}}
+
+        with self._turn:
+            revision = self._change(build_patch, until=until).document["status"]["updateRevision"]
+            self._replace(name, is_right=lambda pod: pod["metadata"]["labels"].get(_REVISION) == revision, until=until)
+            self.hold(until=until)
+
+    def start(self, name: str, *, until: float) -> None:
+        """Remove the gate from a pod, and wait until the kubelet has started its etcd container."""
+        self._open(name)
+        container = self._need_set().container["name"]
+
+        def has_started() -> bool:
+            pod = self.pods.find("pods", name) or {}
+            statuses = [
+                status for status in pod.get("status", {}).get("containerStatuses", ()) if status["name"] == container
+            ]
+            return any("waiting" not in status["state"] or status.get("lastState") for status in statuses)
+
+        try:
+            self.wait(has_started, f"pod {name} to start", until)
+        except NodeFault as error:
+            error.message += f": {why_not_running(self.pods.find('pods', name) or {}, container)}"
+            error.next_step = hint(
+                "Check the pod:", ShellCommand(f"kubectl -n {self.pods.namespace} describe pod {name}")
+            )
+            raise
+
+    def release(self, *, starts_waiting: bool, until: float) -> tuple[str, ...]:
+        """Restore the original pod template and update strategy, and return the names of the gated pods.
+
+        If any pod is gated, nothing is changed unless `starts_waiting` is true.
+        """
+        report = self.pods.report(with_volumes=False)
+        if report.statefulset is None:
+            return ()
+        waiting = tuple(name for name, pod in sorted(report.pods.items()) if is_gated(pod))
+        if waiting and not starts_waiting:
+            return waiting
+        if not (waiting or report.statefulset.is_held or report.statefulset.notes):
+            return ()
+
+        restored = self._change(
+            lambda statefulset: {"spec": {"template": _template(statefulset, is_held=False)}}, until=until
+        )
+        revision = restored.document["status"]["updateRevision"]
+        updated_count = 0
+        for name, pod in self.pods.report(with_volumes=False).pods.items():
+            # If the template was edited after the pod was created, let the controller replace the pod.
+            has_current_template = annotation(pod).get("template") == _digest(restored)
+            labels = {_REVISION: revision} if has_current_template else {}
+            with suppress(ResourceMissing):
+                self.change_pod(name, {"metadata": {"labels": labels, "annotations": {GATE: None}}})
+                self._open(name)
+                is_updated = has_current_template or pod["metadata"]["labels"].get(_REVISION) == revision
+                if is_updated and "deletionTimestamp" not in pod["metadata"]:
+                    updated_count += 1
+
+        def has_observed_labels() -> bool:
+            return bool(self._need_set().document["status"].get("updatedReplicas", 0) >= updated_count)
+
+        self.wait(
+            has_observed_labels,
+            "the StatefulSet to report its pods as up to date (status.updatedReplicas)",
+            until,
+            is_cancelled=False,
+        )
+
+        def build_restore_patch(statefulset: StatefulSet) -> Document:
+            strategy = statefulset.notes.get("updateStrategy")
+            return {"metadata": {"annotations": {GATE: None}}, "spec": {"updateStrategy": strategy} if strategy else {}}
+
+        self._change(build_restore_patch, until=until)
+        return waiting
+
+    def change_pod(self, name: str, change: Document) -> None:
+        self.pods.api.merge(self.pods.path_of("pods", name), change)
+
+    def wait(self, ask: Callable[[], T | None], awaited: str, until: float, *, is_cancelled: bool = True) -> T:
+        """Call `poll` until it returns a truthy value, and return that value. Raises NodeFault on timeout."""
+        while not (result := ask()):
+            if time.monotonic() >= until:
+                next_step = hint(
+                    "Check the events for the cause:",
+                    ShellCommand(f"kubectl -n {self.pods.namespace} get events"),
+                    "Then run the same etcd-dr command again.",
+                )
+                raise NodeFault(
+                    f"timed out waiting for {awaited}",
+                    subject=str(self.pods),
+                    next_step=next_step,
+                    context={"reason": "deadline"},
+                )
+            if is_cancelled:
+                raise_if_cancelled(self._cancellation)
+            time.sleep(LOOK_EVERY_SECONDS)
+        return result
+
+    def _need_set(self) -> StatefulSet:
+        statefulset = self.pods.statefulset()
+        if statefulset is None:
+            raise NodeFault(
+                "the StatefulSet does not exist",
+                subject=str(self.pods),
+                next_step="Apply the StatefulSet's manifests again.",
+            )
+        return statefulset
+
+    def _change(self, build_patch: Callable[[StatefulSet], Document], *, until: float) -> StatefulSet:
+        """Apply a merge patch, and return the StatefulSet after its controller has observed the change.
+
+        `build_patch` receives the current StatefulSet and is called again after each conflict.
+        """
+        with self._turn:
+            for attempts_left in reversed(range(_CONFLICTS)):
+                statefulset = self._need_set()
+                if not (patch := build_patch(statefulset)):
+                    break
+                version = {"resourceVersion": statefulset.document["metadata"]["resourceVersion"]}
+                try:
+                    self.pods.api.merge(self.pods.path, {**patch, "metadata": patch.get("metadata", {}) | version})
+                    break
+                except ResourceConflict:  # the controller updates the status whenever a pod changes
+                    if not attempts_left:
+                        raise
+
+            def get_if_observed() -> StatefulSet | None:
+                current = self._need_set()
+                observed_generation = current.document.get("status", {}).get("observedGeneration", 0)
+                return current if observed_generation >= current.document["metadata"]["generation"] else None
+
+            return self.wait(
+                get_if_observed, "the StatefulSet controller to observe the change", until, is_cancelled=False
+            )
+
+    def _replace(self, name: str, *, is_right: Callable[[Document], bool], until: float) -> None:
+        def is_done() -> bool:
+            pod = self.pods.find("pods", name)
+            statefulset = self._need_set()
+            if name not in map(statefulset.pod_name, range(statefulset.replicas)):
+                return pod is None
+            if not statefulset.is_held:
+                raise NodeFault(
+                    "the etcd-dr scheduling gate was removed from the pod template",
+                    subject=str(self.pods),
+                    next_step="Pause any controller or tool that modifies the StatefulSet, then run the same "
+                    "command again. See `etcd-dr docs pause-statefulset-owners`.",
+                )
+            with suppress(ResourceConflict, ResourceMissing):  # the StatefulSet controller acted first
+                if pod is None:
+                    self._make(name, statefulset)
+                elif "deletionTimestamp" in pod["metadata"]:
+                    return False
+                elif is_right(pod):
+                    self._make_claims(name, statefulset)
+                    return True
+                else:
+                    self.pods.api.delete(self.pods.path_of("pods", name), uid=pod["metadata"]["uid"])
+            return False
+
+        try:
+            self.wait(is_done, f"pod {name} to terminate", until)
+        except NodeFault as error:
+            node = (self.pods.find("pods", name) or {}).get("spec", {}).get("nodeName")
+            if node and error.context.get("reason") == "deadline":
+                error.next_step = hint(
+                    f"Node {node} may be unreachable and still running the pod. Force-delete the pod only if you are "
+                    "sure that the node is powered off:",
+                    ShellCommand(f"kubectl -n {self.pods.namespace} delete pod {name} --force"),
+                )
+            raise
+
+    def _make(self, name: str, statefulset: StatefulSet) -> None:
+        template = statefulset.spec["template"]
+        claims = statefulset.claims_of(name)
+        labels = {
+            **template["metadata"].get("labels", {}),
+            "statefulset.kubernetes.io/pod-name": name,
+            "apps.kubernetes.io/pod-index": name.rpartition("-")[2],
+            _REVISION: statefulset.document["status"]["updateRevision"],
+        }
+        volumes = [{"name": volume, "persistentVolumeClaim": {"claimName": claim}} for volume, claim in claims.items()]
+        volumes += [volume for volume in template["spec"].get("volumes") or () if volume["name"] not in claims]
+        owners = [{**statefulset.as_owner, "controller": True}]
+        pod = {
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {**template["metadata"], "name": name, "labels": labels, "ownerReferences": owners},
+            "spec": {
+                **template["spec"],
+                "hostname": name,
+                "subdomain": statefulset.spec.get("serviceName"),
+                "volumes": volumes,
+            },
+        }
+        self.pods.api.create(self.pods.path_of("pods"), pod)
+
+    def _make_claims(self, name: str, statefulset: StatefulSet) -> None:
+        for template in statefulset.spec.get("volumeClaimTemplates") or ():
+            template_metadata = template["metadata"]
+            pvc_name = f"{template['metadata']['name']}-{name}"
+            if self.pods.find("persistentvolumeclaims", pvc_name) is None:
+                labels = {**template_metadata.get("labels", {}), **statefulset.spec["selector"].get("matchLabels", {})}
+                metadata = {"name": pvc_name, "labels": labels, "annotations": template_metadata.get("annotations")}
+                pvc = {
+                    "apiVersion": "v1",
+                    "kind": "PersistentVolumeClaim",
+                    "metadata": metadata,
+                    "spec": template["spec"],
+                }
+                self.pods.api.create(self.pods.path_of("persistentvolumeclaims"), pvc)
+
+    def _open(self, name: str) -> None:
+        pod = self.pods.api.get(self.pods.path_of("pods", name))
+        if is_gated(pod):
+            other_gates = [gate for gate in pod["spec"]["schedulingGates"] if gate["name"] != GATE]
+            metadata = {"uid": pod["metadata"]["uid"], "annotations": {LAST_LOG_ANNOTATION: None}}
+            self.change_pod(name, {"metadata": metadata, "spec": {"schedulingGates": other_gates or None}})
+
+
+def _template(statefulset: StatefulSet, *, is_held: bool, changed: Document | None = None) -> Document:
+    """Return a merge patch that resets the pod template, optionally adding the gate and etcd container overrides."""
+    template = statefulset.template
+    etcd = statefulset.container_in(template)
+    spec = template["spec"]
+    note: dict[str, Any] = {"template": _digest(statefulset)}
+    if changed:
+        note["container"] = {name: etcd.get(name) for name in changed}
+        etcd |= changed
+
+    gates = list(spec["schedulingGates"])
+    if is_held:
+        gates.append({"name": GATE})
+    return {
+        "metadata": {"annotations": {GATE: json.dumps(note) if is_held else None}},
+        "spec": {"schedulingGates": gates or None, "containers": spec["containers"]},
+    }
+
+
+def _digest(statefulset: StatefulSet) -> str:
+    """Return a hash of the pod template, excluding any changes that etcd-dr made to it."""
+    return hashlib.sha256(json.dumps(statefulset.template, sort_keys=True).encode()).hexdigest()[:16]
