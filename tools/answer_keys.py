@@ -11,11 +11,13 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from etcd_dr.domain.database import DamageSeverity
-from etcd_dr.domain.health.quorum import QuorumVerdict
-from etcd_dr.domain.health.report import MemberRole, Severity
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.report import MemberRole
+from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.nodes.owners import OwnerState
 from etcd_dr.domain.objects.plan import ObjectAction, Outcome
 from etcd_dr.domain.objects.rules import Word
+from etcd_dr.domain.operator.requests import RequestPhase
 from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis
 from etcd_dr.domain.readiness.report import Answer
@@ -23,10 +25,9 @@ from etcd_dr.domain.readiness.verdict import Recoverable, Weight
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import Way
 from etcd_dr.domain.recovery.journal import RecoveryState
-from etcd_dr.domain.requests import RequestPhase
 from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import DataPresence
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.upgrades.standing import Stage, WayName
 from etcd_dr.domain.upkeep.plan import Reason
 from etcd_dr.workflows.objects.dry_run import State

@@ -16,7 +16,7 @@ from pydantic import ValidationError
 
 from etcd_dr.config.fields import Section
 from etcd_dr.config.model import Config
-from etcd_dr.domain.health.report import Thresholds
+from etcd_dr.domain.thresholds import Thresholds
 
 SCHEMA = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "values.schema.json"
 

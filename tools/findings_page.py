@@ -9,12 +9,12 @@ import re
 from collections.abc import Iterable
 
 from etcd_dr.adapters.manual import Manual
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.doctor import FORMER
 from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.health.findings.rule import ClusterRound, Code
-from etcd_dr.domain.nodes.report import HostsObservation, TalosObservation
-from etcd_dr.domain.upgrades.releases import releases
-from etcd_dr.domain.upgrades.survey import UpgradeSurvey
+from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
+from etcd_dr.domain.nodes.bundled_etcd import releases
 
 from .reference import MANUAL, REFERENCE, linked
 
@@ -39,7 +39,7 @@ _RELEASES = """# etcd versions in Kubernetes, Talos, k3s and RKE2
 `etcd-dr upgrade check --to 1.34` uses this table to find the target etcd version. See
 [Upgrade etcd](../how-to/upgrade-etcd.md).
 
-<!-- Generated from domain/upgrades/releases.py by `python -m tools.findings_page`. -->
+<!-- Generated from domain/nodes/releases.py by `python -m tools.findings_page`. -->
 """
 
 

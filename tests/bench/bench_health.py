@@ -25,7 +25,7 @@ from pathlib import Path
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
-from etcd_dr.domain.health.observation import Observation
+from etcd_dr.domain.members.observation import Observation
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.workflows.health.check_health import HealthWatch, remember
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver

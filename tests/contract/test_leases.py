@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.leadership import LeaseRecord
+from etcd_dr.domain.operator.leadership import LeaseRecord
 from etcd_dr.errors import ApiUnreachable, ResourceConflict
 from etcd_dr.ports.operator import Leases
 from fakes.clock import MORNING

@@ -11,7 +11,7 @@ import pytest
 from contract import etcd_rigs
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.member_probe import HttpMemberProbe
-from etcd_dr.domain.health.observation import CertificateRole, HttpProbe
+from etcd_dr.domain.members.observation import CertificateRole, HttpProbe
 from etcd_dr.ports.etcd import MemberProbe
 from fakes.etcd import FakeCluster
 from fakes.etcd_section import authority_in, etcd_section

@@ -21,7 +21,7 @@ from etcd_dr.adapters.kubernetes.requests import (
     compose_request,
     compose_status,
 )
-from etcd_dr.domain.requests import (
+from etcd_dr.domain.operator.requests import (
     Request,
     RequestKind,
     RequestOrder,

@@ -20,10 +20,11 @@ import pytest
 
 from etcd_dr.adapters.platforms.scripts import READ_PART
 from etcd_dr.adapters.programs import Completed
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.observation import Answer
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport
+from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessing import assess
 from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, NodeLook
 from etcd_dr.errors import NodeDenied, NodeUnreachable

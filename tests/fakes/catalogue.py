@@ -13,9 +13,11 @@ from typing import Any, Literal
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import Digest
 from etcd_dr.domain.signatures import NOT_ASKED, UNSIGNED, Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Pin, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import DatabaseFacts, EarlierSnapshot, Manifest, SourceFacts, StageFacts
+from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 State = Literal["proven", "unproven", "stored", "damaged", "diverged", "inconclusive"]
 

@@ -12,9 +12,9 @@ from datetime import datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
 from etcd_dr.domain.changes.recording import KnownChanges, RecordingState, RecordingTerms, known_changes
-from etcd_dr.domain.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import catalogue_of, moment
 
 RECORDS = RecordingTerms(is_enabled=True)

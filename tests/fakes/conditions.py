@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from etcd_dr.domain.health.report import Finding, Severity
-from etcd_dr.domain.notifications import ConditionChange, Item, Notification
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification
 from fakes.clock import MORNING
 
 

@@ -23,11 +23,11 @@ from pathlib import Path
 from typing import TypeVar
 
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.health.membership import StoredMembers
-from etcd_dr.domain.health.observation import ClockReading
+from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.report import DiskRoom, NodeReport
 from etcd_dr.domain.recovery.plan import aside_name
+from etcd_dr.domain.stored_membership import StoredMembers
 from etcd_dr.errors import EtcdDrError, FileUnreadable, NodeDenied, NodeFault, NodeUnreachable
 from etcd_dr.ports.control_plane import Write
 from etcd_dr.ports.kubernetes import ApiAccess

@@ -6,8 +6,8 @@ from typing import Any
 
 from etcd_dr.domain.health.findings.evaluation import report_on
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import Observation
 from etcd_dr.domain.health.report import HealthReport
+from etcd_dr.domain.members.observation import Observation
 
 
 def health_report(observation: Observation, *, cluster: str, **known: Any) -> HealthReport:

@@ -18,18 +18,20 @@ from typing import Any
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import Gap, RecordingState
 from etcd_dr.domain.cluster import Alarm, id_text
-from etcd_dr.domain.health import observation as seen
-from etcd_dr.domain.health.observation import Answer, CertificateRole, Histogram, Observation
-from etcd_dr.domain.health.report import Finding, HealthReport, Thresholds
+from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.health.report import HealthReport
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members import observation as seen
+from etcd_dr.domain.members.observation import Answer, CertificateRole, Histogram, Observation
 from etcd_dr.domain.readiness.objectives import Objectives, Outlook
+from etcd_dr.domain.retention.lifecycle import LifecycleProblem
 from etcd_dr.domain.signatures import Standing, Vouching
 from etcd_dr.domain.snapshots import catalogue as stored
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
-from etcd_dr.domain.snapshots.lifecycle import LifecycleProblem
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, MisrecordedEntry, StageFacts, WatchedFile
 from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.tripwire import Trip
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.watched.files import BadFile, ServerToken, WatchedCluster, WatchLedger
 from etcd_dr.errors import Failure
 from fakes import observations as made

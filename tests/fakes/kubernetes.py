@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from etcd_dr.domain.health.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.domain.left_behind import ClosedWebhook
+from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.errors import ApiUnreachable, KubernetesError
 from etcd_dr.ports.kubernetes import ApiAccess, Lead, PodTrial
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from threading import Lock
 
-from etcd_dr.domain.leadership import LeaseRecord
+from etcd_dr.domain.operator.leadership import LeaseRecord
 from etcd_dr.errors import ApiDenied, ApiUnreachable, KubernetesError, ResourceConflict
 
 

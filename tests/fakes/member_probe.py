@@ -18,7 +18,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.domain.health.observation import (
+from etcd_dr.domain.members.observation import (
     NOT_ASKED,
     Answer,
     Certificate,

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from etcd_dr.domain.notifications import Notification
+from etcd_dr.domain.operator.notifications import Notification
 from etcd_dr.errors import EtcdDrError
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, Outlook, judge_objectives
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.proof import ProofLevel, drill_record
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import catalogue_of, snapshot, with_proof
 from fakes.clock import MORNING
 

@@ -16,7 +16,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from etcd_dr.domain.cluster import Member, MemberList, MemberStatus
-from etcd_dr.domain.health.observation import (
+from etcd_dr.domain.members.observation import (
     Answer,
     Certificate,
     CertificateRole,

@@ -17,7 +17,7 @@ from itertools import count
 from threading import RLock
 from typing import Literal
 
-from etcd_dr.domain.requests import Request, RequestKind, RequestOrder, RequestStatus
+from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder, RequestStatus
 from etcd_dr.errors import EtcdDrError, HistoryExpired, ResourceConflict, ResourceMissing
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList

@@ -14,9 +14,11 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from etcd_dr.domain.records import Digest
-from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, DataPresence, Pin, Snapshot
+from etcd_dr.domain.snapshots.catalogue import TIME_LABEL
 from etcd_dr.domain.snapshots.manifest import CompanionEntry, CompanionsFacts, StageFacts
+from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import DrillRecord, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from fakes.catalogue import moment, snapshot, with_proof
 
 AGE = (StageFacts(name="age", parameters={"recipients": ("age1alice",)}),)

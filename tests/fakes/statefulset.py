@@ -6,7 +6,7 @@ import copy
 from datetime import timedelta
 from typing import Any
 
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.statefulset import GATE, StatefulSet, StatefulSetReport
 from fakes.clock import MORNING
 

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.adapters.talos.members import TalosMember, TalosMemberProbe, TalosNodes
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, Certificate, ClockReading
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Certificate, ClockReading
 from etcd_dr.domain.nodes.talos import (
     BOOT_ID_FILE,
     DATA_DIRECTORY,

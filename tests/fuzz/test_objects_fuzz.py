@@ -25,7 +25,7 @@ from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.domain.changes.change_log import MAX_PAYLOAD_BYTES, SegmentName, SegmentRecord
 from etcd_dr.domain.changes.payload import PayloadWriter, cut
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.objects.keys import ANY_PREFIX
+from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.objects.wal_replay import KeyStates, follow
 from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, rewritten

@@ -8,8 +8,8 @@ import random
 import pytest
 from crc32c import crc32c
 
+from etcd_dr.domain.members.member_records import SnapshotUnreadable, read_raft_snapshot, v2_requests
 from etcd_dr.domain.protobuf import encoded_field
-from etcd_dr.domain.upgrades.member_records import SnapshotUnreadable, read_raft_snapshot, v2_requests
 from etcd_dr.domain.write_ahead_log import LogFile
 from rows import rows
 

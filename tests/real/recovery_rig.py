@@ -31,7 +31,7 @@ from etcd_dr.domain.recovery.journal import Facts, JournalProgress, RecoveryStat
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import AwaitCluster
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.object_store import ObjectStore

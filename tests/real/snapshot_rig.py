@@ -21,8 +21,9 @@ from etcd_dr.adapters.local_files import DirectoryScratch, PartFiles
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.context import Context

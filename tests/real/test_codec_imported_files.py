@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.watched.file_kind import HEAD_BYTES, FileFormat, FileKind, recognise
 from etcd_dr.workflows.watched.import_file import ImportOrder, import_file
 from real.peers.etcd_tools import StockTools

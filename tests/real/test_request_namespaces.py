@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
-from etcd_dr.domain.requests import recorded
+from etcd_dr.domain.operator.requests import recorded
 from fakes.catalogue import snapshot
 from real.kube_site import KubeSite, make_site
 from real.peers.kube_apiserver import KubeApiserver

@@ -6,8 +6,8 @@ from contextlib import closing
 from pathlib import Path
 
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import commit_snapshot

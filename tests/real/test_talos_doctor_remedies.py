@@ -26,10 +26,10 @@ from cryptography.x509.oid import NameOID
 
 from etcd_dr.adapters.kubernetes.control_plane import open_api_server
 from etcd_dr.adapters.programs import start_child
+from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.observation import Answer, ClockReading, KubernetesStatus
-from etcd_dr.domain.health.report import Finding
-from etcd_dr.domain.nodes.report import TalosObservation
+from etcd_dr.domain.members.observation import Answer, ClockReading, KubernetesStatus
 from etcd_dr.domain.nodes.talos import (
     CLUSTER_MEMBERS,
     STATIC_POD_STATUSES,

@@ -15,10 +15,10 @@ import pytest
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.local_cluster.single_member import IsolatedEtcds
+from etcd_dr.domain.health.upgrade_survey import SETTINGS
+from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT
-from etcd_dr.domain.upgrades.releases import Written
-from etcd_dr.domain.upgrades.survey import SETTINGS
+from etcd_dr.domain.nodes.releases import Written
 from etcd_dr.errors import LocalStorageFull, MemberUnreachable, ToolFailed
 from real.kubeadm.machines import wait_for
 from real.member_log import change_member, new_member, wait_until_ended

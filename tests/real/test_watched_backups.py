@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.domain.raised_revisions import LEAST_BUMP
+from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.yaml_text import yaml_text
 from fakes.backup_files import zipped
 from real.etcd_command_line import command_line

@@ -17,9 +17,8 @@ from typing import Any
 
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.cluster import EtcdVersion, id_text
-from etcd_dr.domain.health.membership import RaftMembers, StoredMembers
-from etcd_dr.domain.health.observation import Answer, Certificate, CertificateRole, ClockReading
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
+from etcd_dr.domain.members.observation import Answer, Certificate, CertificateRole, ClockReading
 from etcd_dr.domain.nodes.distributions import K3S, Server
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.records import canonical_json
@@ -30,6 +29,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.catalogue import ClusterMarker
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.selection import parse_selector, trust_named
+from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.errors import MemberNotAsked, StoreDenied, StoreUnreachable
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions

@@ -14,9 +14,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from etcd_dr.domain.health.observation import CertificateRole, MemberMetrics
 from etcd_dr.domain.health.report import HealthReport
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.observation import CertificateRole, MemberMetrics
 from etcd_dr.errors import MemberTimeout
 from etcd_dr.workflows.health.check_health import HealthWatch
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions

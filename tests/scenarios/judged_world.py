@@ -21,18 +21,19 @@ from typing import Any
 from etcd_dr.cli.health import StoredSnapshots
 from etcd_dr.cli.readiness import judged
 from etcd_dr.config.cluster import ChangesSection, ObjectivesSection
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.observation import Answer
-from etcd_dr.domain.health.report import Finding, Severity
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.etcd import Launch
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
 from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.verdict import Readiness, Weight
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import KeyFall, Pin
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
+from etcd_dr.domain.snapshots.pin import KeyFall, Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.tripwire import PINNED_BY
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable

@@ -12,8 +12,9 @@ from pathlib import Path
 
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
 from fakes.catalogue import moment, snapshot

@@ -22,7 +22,7 @@ from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
 from etcd_dr.adapters.local_files import PartFiles
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.etcd import Launch
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NOTHING_LOST, Candidate, LostFiles, Way

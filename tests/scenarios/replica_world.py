@@ -19,7 +19,7 @@ from pathlib import Path
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.cluster import TripwireSection
-from etcd_dr.domain.leadership import LeaseTimings
+from etcd_dr.domain.operator.leadership import LeaseTimings
 from etcd_dr.errors import ApiDenied
 from etcd_dr.operator.controller import ClusterController
 from etcd_dr.operator.leadership import LeaseLeadership

@@ -16,12 +16,13 @@ from prometheus_client import CollectorRegistry
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config import parse_config, resolve_all
 from etcd_dr.config.model import KubernetesSection
-from etcd_dr.domain.health.observation import Answer, Observation
+from etcd_dr.domain.members.observation import Answer, Observation
+from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
+from etcd_dr.domain.operator.recovery_requests import answer_of, spec_of
+from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder
 from etcd_dr.domain.recovery.assessment import Assessment, Gathered, Statement
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.request import RecoveryAnswer, RecoverySpec, answer_of, spec_of
-from etcd_dr.domain.requests import Request, RequestKind, RequestOrder
 from etcd_dr.errors import IdentityMissing
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.recoveries import RecoveryController

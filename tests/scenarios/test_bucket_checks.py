@@ -15,8 +15,8 @@ import pytest
 
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.retention.lifecycle import ARCHIVES, EXPIRES, UNKNOWN
 from etcd_dr.domain.snapshots.hidden import HiddenObject
-from etcd_dr.domain.snapshots.lifecycle import ARCHIVES, EXPIRES, UNKNOWN
 from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle

@@ -14,9 +14,11 @@ import pytest
 
 from etcd_dr.domain.columns import Columns, packed
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Pin, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import UNTOLD, Manifest
+from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid, ObjectMissing, StoreFull, StoreUnreachable
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import commit_snapshot, record_proofs

@@ -13,7 +13,7 @@ import pyrage
 import pytest
 
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.raised_revisions import LEAST_BUMP
+from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
 from etcd_dr.errors import StoreDenied
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port

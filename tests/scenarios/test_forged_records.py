@@ -17,8 +17,9 @@ import pytest
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.records import as_json, canonical_json
 from etcd_dr.domain.signatures import NOT_ASKED, Standing
-from etcd_dr.domain.snapshots.catalogue import Attestation, KeyFall, NewestSnapshots, Pin
+from etcd_dr.domain.snapshots.catalogue import Attestation, NewestSnapshots
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot
+from etcd_dr.domain.snapshots.pin import KeyFall, Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofName, ProofResult
 from etcd_dr.ports.object_store import NoSignatures, ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive, ReadRecord

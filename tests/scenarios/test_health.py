@@ -9,8 +9,8 @@ from dataclasses import replace
 from datetime import timedelta
 
 from etcd_dr.domain.cluster import Alarm, id_text
-from etcd_dr.domain.health.report import Finding
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.errors import Failure
 from etcd_dr.workflows.health.check_health import LONGEST_FIRST_LOOK_SECONDS, SECOND_LOOK_AFTER_SECONDS
 from fakes.catalogue import catalogue_of, snapshot

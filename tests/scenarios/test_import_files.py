@@ -20,10 +20,10 @@ from zstandard import compress as zstd
 from etcd_dr import errors
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 from etcd_dr.domain.records import Digest
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.selection import parse_moment, select
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.watched.file_kind import FileFormat, InspectedFile
 from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
 from etcd_dr.workflows.watched.import_file import ImportOrder, ImportOutcome, import_file, import_object

@@ -11,9 +11,9 @@ from etcd_dr import boltdb
 from etcd_dr.domain.changes.change_log import Segment
 from etcd_dr.domain.cluster import NEARLY_FULL
 from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.documents import time_document
-from etcd_dr.domain.snapshots.catalogue import DataPresence
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
+from etcd_dr.domain.snapshots.snapshot import DataPresence
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import ProofFailed, SnapshotDamaged, SnapshotNotFound, UsageError
 from fakes.changes import RecordedLog
 from rows import rows

@@ -16,11 +16,11 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import key_of
-from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.objects.plan import ObjectAction
 from etcd_dr.domain.objects.wanted import Wanted
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import moment
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import ApiDenied, NoUsableMember, SnapshotNotFound, UsageError
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.objects.draft import Draft, ObjectsOrder, draft_restore

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.config.cluster import ObjectivesSection
-from etcd_dr.domain.health.report import Severity
-from etcd_dr.domain.notifications import conditions_of
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.operator.notifications import conditions_of
 from rows import bend
 from scenarios.operator_world import OperatorWorld, scrape
 

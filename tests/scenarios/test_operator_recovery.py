@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.notifications import conditions_of
+from etcd_dr.domain.operator.notifications import conditions_of
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState

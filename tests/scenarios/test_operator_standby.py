@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.changes.recording import RecordingState
-from etcd_dr.domain.leader_status import LeaderStatus, VanishedObjects
 from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
+from etcd_dr.domain.operator.leader_status import LeaderStatus, VanishedObjects
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.errors import Failure
 from etcd_dr.web.views import cluster_document

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.config.cluster import TripwireSection
-from etcd_dr.domain.health.report import Severity
-from etcd_dr.domain.snapshots.catalogue import Pin, Snapshot
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import PINNED_BY
 from etcd_dr.errors import AccessDenied, StoreUnreachable
 from etcd_dr.ports.object_store import StoreEntry

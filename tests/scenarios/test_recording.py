@@ -14,7 +14,7 @@ import pytest
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.payload import cut
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreError
 from etcd_dr.operator import changes, jobs, segments
 from etcd_dr.operator.changes import ChangeRecording

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.health.observation import Answer, EndpointObservation
+from etcd_dr.domain.members.observation import Answer, EndpointObservation
 from etcd_dr.domain.recovery.assessing import assess
 from etcd_dr.domain.recovery.assessment import Assessment, Gathered, QuorumStatus
 from etcd_dr.domain.recovery.journal import RecoveryLock

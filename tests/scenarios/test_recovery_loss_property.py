@@ -13,8 +13,8 @@ from itertools import count
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from etcd_dr.domain.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
 from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 MEMBERS = ("cp1", "cp2", "cp3")

@@ -17,8 +17,8 @@ from etcd_dr import boltdb
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.wizard import Questions, agree_on_plan
 from etcd_dr.domain.changes.change_log import SegmentName
-from etcd_dr.domain.health.observation import Answer, Observation
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import Assessment, Gathered, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, Way

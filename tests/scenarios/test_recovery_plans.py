@@ -11,9 +11,10 @@ import pytest
 import yaml
 
 from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.nodes.disk_space import built_bytes
 from etcd_dr.domain.nodes.distributions import K3S, Server
 from etcd_dr.domain.recovery.candidate import Way
-from etcd_dr.domain.recovery.estimates import built_bytes, megabytes
+from etcd_dr.domain.recovery.estimates import megabytes
 from etcd_dr.domain.recovery.journal import parse_plan_file, plan_document
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.new_cluster import expected_ids

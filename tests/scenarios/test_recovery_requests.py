@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.operator.requests import RequestPhase
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from etcd_dr.domain.requests import RequestPhase
 from rows import bend, rows
 from scenarios.requested_recovery_world import RequestedRecovery
 

@@ -15,7 +15,7 @@ import pytest
 from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.volumes import SetVolumes
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.recovery.volumes import GIVEN_UP
 from etcd_dr.errors import ApiUnreachable, Failure, ResourceMissing, StepFailed
 from etcd_dr.workflows.recovery.run import abort_recovery, resume_recovery, run_plan

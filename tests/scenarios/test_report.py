@@ -8,9 +8,10 @@ from etcd_dr.domain.readiness.objectives import Objectives
 from etcd_dr.domain.readiness.report import Answer, Month, MonthlyReport, ReportOrigin, ReportTerms, report_document
 from etcd_dr.domain.readiness.report_rules import judge_month
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker, Snapshot
+from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.domain.snapshots.catalogue import ClusterMarker
 from etcd_dr.domain.snapshots.proof import ProofResult
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.web.rendering import render_report
 from etcd_dr.workflows.readiness.report import read_month
 from fakes.catalogue import moment, snapshot

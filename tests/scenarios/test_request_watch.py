@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from etcd_dr.config.model import KubernetesSection
-from etcd_dr.domain.requests import Request, RequestKind, RequestOrder
+from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder
 from etcd_dr.errors import ApiUnreachable
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.requests import RequestParts, RequestWatch

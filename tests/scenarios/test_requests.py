@@ -14,7 +14,7 @@ from typing import Any
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.model import KubernetesSection
-from etcd_dr.domain.requests import (
+from etcd_dr.domain.operator.requests import (
     Request,
     RequestKind,
     RequestOrder,

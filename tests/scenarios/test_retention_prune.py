@@ -11,9 +11,10 @@ from functools import partial
 
 import pytest
 
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Pin, Snapshot
+from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import (
     Cancelled,
     ObjectLocked,

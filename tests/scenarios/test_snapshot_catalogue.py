@@ -9,9 +9,9 @@ from datetime import timedelta
 import pytest
 
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofName, ProofResult
 from etcd_dr.domain.snapshots.selection import Latest, select
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, StoreUnreachable
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import commit_snapshot

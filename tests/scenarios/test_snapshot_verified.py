@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofOrigin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import (
     Cancelled,
     DecryptionFailed,

@@ -14,7 +14,7 @@ import pytest
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.retention import ReasonCode, RetentionPolicy
+from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy
 from etcd_dr.errors import StoreDenied, StoreError, UsageError
 from etcd_dr.ports.object_store import NO_SIGNATURES, StoreEntry
 from etcd_dr.workflows.archive import Archive

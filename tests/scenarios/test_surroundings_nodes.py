@@ -19,7 +19,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.candidate import LostFiles
 from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.recovery.planner import make_plan
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.nodes.compare import Surroundings, compare_surroundings
 from etcd_dr.workflows.recovery.plan import PlanAuthor
 from etcd_dr.workflows.snapshots.companions import CompanionOrder, choose_files, read_companions

@@ -6,11 +6,12 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.domain.cluster import Alarm
+from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.quorum import QuorumVerdict
-from etcd_dr.domain.health.report import HealthReport, Thresholds
+from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.nodes.report import TalosObservation
+from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.domain.nodes.disk_space import shortages
 from etcd_dr.domain.nodes.talos import (
     ETCD_SPEC,
     RECOVERABLE_STATES,
@@ -21,7 +22,7 @@ from etcd_dr.domain.nodes.talos import (
     is_time_synced,
 )
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.estimates import shortages
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.nodes.examine import EtcdLook, examine_talos
 from etcd_dr.workflows.recovery.plan import AssessPorts, assess_cluster
 from etcd_dr.workflows.recovery.talos_steps import SeenTalosNodes

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.domain.defragmentation import Defragmentation, UpkeepRecord
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import MemberMetrics
-from etcd_dr.domain.health.report import Thresholds
+from etcd_dr.domain.members.observation import MemberMetrics
 from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.upkeep.plan import NodeLimits
-from etcd_dr.domain.upkeep.record import Defragmentation, UpkeepRecord
 from etcd_dr.errors import Cancelled, MemberTimeout, MemberUnreachable, StoreUnreachable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Term

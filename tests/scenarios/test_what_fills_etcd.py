@@ -9,7 +9,7 @@ import pytest
 
 from etcd_dr.boltdb import examine
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.usage import MOST_ROWS, StoredUsage, Usage
+from etcd_dr.domain.usage import MOST_ROWS, StoredUsage, Usage
 from fakes.bolt_file import BoltFile, Shape
 from fakes.codec import FakeEncoder
 from fakes.etcd_history import EtcdHistory

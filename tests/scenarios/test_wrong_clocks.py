@@ -6,14 +6,15 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.health.report import Severity, Thresholds
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, judge_rpo
+from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.judgement import judge_age, judge_clock, judge_drills
 from etcd_dr.domain.snapshots.proof import ProofLevel
-from etcd_dr.domain.snapshots.retention import ReasonCode, RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.schedule import CronSchedule, drill_is_due, next_run
 from etcd_dr.domain.snapshots.selection import Latest, select
 from etcd_dr.domain.text import ago, believed, likely_wrong, table_age, time_since
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
 from scenarios.kept_world import NOON, KeptWorld

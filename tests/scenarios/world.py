@@ -24,8 +24,9 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import Decoder, Encoder

@@ -23,7 +23,7 @@ from etcd_dr.commands import ROOT as PROGRAM
 from etcd_dr.config import Config
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.records import mistakes
+from etcd_dr.domain.validation_messages import mistakes
 from etcd_dr.errors import UsageError
 from etcd_dr.grammar import Group
 from rows import rows

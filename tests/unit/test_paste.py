@@ -7,7 +7,7 @@ from pathlib import Path
 
 from etcd_dr.cli.operator import for_the_pod
 from etcd_dr.commands import GlobalOptions
-from etcd_dr.domain.requests import Request, RequestKind
+from etcd_dr.domain.operator.requests import Request, RequestKind
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.paste import Paste
 from fakes.clock import MORNING

@@ -41,7 +41,7 @@ from pydantic import Field
 
 from etcd_dr.adapters.local_files import read_named
 from etcd_dr.config.connections import EtcdInPods, EtcdSection, in_brackets
-from etcd_dr.domain.health.observation import Certificate, CertificateRole
+from etcd_dr.domain.members.observation import Certificate, CertificateRole
 from etcd_dr.domain.text import as_utf8, host_and_port
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.hints import ShellCommand, hint

@@ -18,7 +18,7 @@ from email.utils import parsedate_to_datetime
 from typing import Any
 
 from etcd_dr.domain.database import StoredVersions
-from etcd_dr.domain.health.observation import ClockReading, Histogram, HttpChecks, HttpHealth, MemberMetrics
+from etcd_dr.domain.members.observation import ClockReading, Histogram, HttpChecks, HttpHealth, MemberMetrics
 
 Sample = tuple[str, dict[str, str], float]
 

@@ -49,7 +49,7 @@ from etcd_dr.adapters.member_pages import (
 )
 from etcd_dr.adapters.this_server import pages_elsewhere
 from etcd_dr.config.connections import EtcdSection
-from etcd_dr.domain.health.observation import (
+from etcd_dr.domain.members.observation import (
     NOT_ASKED,
     Answer,
     Certificate,

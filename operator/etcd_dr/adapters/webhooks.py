@@ -26,10 +26,11 @@ from urllib3.util.retry import Retry
 
 from etcd_dr.adapters.connections import proxy_for
 from etcd_dr.config.model import NotificationSection
-from etcd_dr.domain.documents import chosen_document, exact_time_document
-from etcd_dr.domain.health.report import Severity
-from etcd_dr.domain.notifications import ConditionChange, Item, Notification
+from etcd_dr.domain.documents import chosen_document
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification
 from etcd_dr.domain.text import as_utf8, plain
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import ConfigError, FileUnreadable, NotificationFailed, NotificationRefused
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.ports.context import Pause

@@ -17,8 +17,8 @@ from typing import Any, TypeVar
 from etcd_dr.boltdb.single_pages import Findings, shown
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import NEVER_COMPACTED
-from etcd_dr.domain.health.membership import RaftMembers
 from etcd_dr.domain.protobuf import Malformed, message_of, signed
+from etcd_dr.domain.stored_membership import RaftMembers
 
 _MAX_LISTED = 10_000
 _MAX_JSON_BYTES = 1 << 20

@@ -56,7 +56,7 @@ from etcd_dr.boltdb.source import OpenedSource, opened
 from etcd_dr.boltdb.tree import Ints, UnevenTree, Words
 from etcd_dr.boltdb.worker_pool import WorkerPool, spill_for
 from etcd_dr.domain.database import DatabaseStatus, HashKv, key_of
-from etcd_dr.domain.snapshots.usage import Figures, Usage
+from etcd_dr.domain.usage import Figures, Usage
 from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 

@@ -39,7 +39,7 @@ from etcd_dr.boltdb.tree import Flags, Image, Ints, Pages, UnevenTree, Words, cl
 from etcd_dr.boltdb.usage import PrefixCount
 from etcd_dr.boltdb.window import Window
 from etcd_dr.boltdb.worker_pool import Spill, TaskQueue, WorkerPool
-from etcd_dr.domain.snapshots.usage import Figures
+from etcd_dr.domain.usage import Figures
 from etcd_dr.errors import FileUnreadable
 
 _NO_WORDS = np.zeros(0, dtype=np.uint64)

@@ -17,7 +17,7 @@ import numpy as np
 from etcd_dr.boltdb.keyspace import Keyspace, Records
 from etcd_dr.boltdb.keyvalue import UserKeys
 from etcd_dr.boltdb.tree import Flags, Ints, PageSpans, UnevenTree, Words
-from etcd_dr.domain.snapshots.usage import Figures, longest_among, worth_counting
+from etcd_dr.domain.usage import Figures, longest_among, worth_counting
 
 _SAMPLED_LEAVES = 2048
 _SAMPLED_KEYS = 4096

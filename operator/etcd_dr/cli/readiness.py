@@ -27,7 +27,7 @@ from etcd_dr.cli.snapshots.verify import drill_documents, drill_table
 from etcd_dr.commands import Objectives, Report
 from etcd_dr.config.layers import CLUSTER_VARIABLE, STORE_VARIABLE
 from etcd_dr.config.load import named_files, shareable_yaml
-from etcd_dr.domain.documents import as_document, chosen_document, judgement_document, time_document
+from etcd_dr.domain.documents import as_document, chosen_document, judgement_document
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.kit import CONFIG_NAME, NODES_CHECK, KitCheck, KitFacts, KitFile, KitResult, worst
@@ -46,6 +46,7 @@ from etcd_dr.domain.readiness.verdict import Readiness, ReadinessFacts, Weight, 
 from etcd_dr.domain.signatures import SIGNERS_NAME, principal
 from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.domain.text import ago, duration, long_duration, moment
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.web.rendering import render_report

@@ -23,15 +23,16 @@ from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.verify import CHECKED
 from etcd_dr.commands import Meant, UpgradeBack, UpgradeCheck, UpgradeRehearse
 from etcd_dr.domain.cluster import EtcdVersion, id_text
-from etcd_dr.domain.health.cluster_view import ListedMember, refuses_us, status_of
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.health.upgrade_survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey, find_kept
+from etcd_dr.domain.members.cluster_view import ListedMember, refuses_us, status_of
+from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.releases import ComingEtcd, Minor, coming_etcd, minor_text
 from etcd_dr.domain.text import count
-from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.upgrades.rehearsal import Rehearsal, rehearsal_document
-from etcd_dr.domain.upgrades.releases import ComingEtcd, Minor, coming_etcd, minor_text
 from etcd_dr.domain.upgrades.report import UpgradeReport, upgrade_document
 from etcd_dr.domain.upgrades.standing import (
     Progress,
@@ -45,7 +46,6 @@ from etcd_dr.domain.upgrades.standing import (
     standing_document,
     ways_back,
 )
-from etcd_dr.domain.upgrades.survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey, find_kept
 from etcd_dr.errors import AccessDenied, EtcdDrError, ProofFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.members import (

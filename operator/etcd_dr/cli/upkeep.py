@@ -15,13 +15,13 @@ from etcd_dr.cli.output import Output, Page, Table, draw, facts, hint_cell, tabl
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Run, confirm, open_place
 from etcd_dr.commands import MembersDefragment
+from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.documents import exact_document
 from etcd_dr.domain.health.findings.rule import listing
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.domain.text import count, plain, size
 from etcd_dr.domain.upkeep.alarm import SpaceAlarm
 from etcd_dr.domain.upkeep.plan import Obstacle, UpkeepPlan
-from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import Busy, Cancelled, EtcdError
 from etcd_dr.wiring.members import check_members
 from etcd_dr.wiring.upkeep import upkeep_ports

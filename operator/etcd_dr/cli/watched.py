@@ -28,9 +28,10 @@ from etcd_dr.config.cluster import WatchSection
 from etcd_dr.config.stores import is_directory, parse_store_url, read_store
 from etcd_dr.config.stores.directory import exists
 from etcd_dr.domain.documents import as_document, chosen_document
-from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
-from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Snapshot
+from etcd_dr.domain.snapshots.catalogue import TIME_LABEL
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, duration, for_count, plain, size, table_age
 from etcd_dr.domain.watched.files import OWN_SNAPSHOTS, BadFile, FoundFile, NameGroup
 from etcd_dr.domain.watched.judgement import WatchAnswer, padding_of

@@ -36,7 +36,7 @@ from etcd_dr.config.fields import (
 from etcd_dr.errors import ConfigError
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.retention import RetentionPolicy
+    from etcd_dr.domain.retention.policy import RetentionPolicy
     from etcd_dr.domain.snapshots.schedule import CronSchedule
 
 
@@ -360,7 +360,7 @@ class RetentionSection(Section):
     @property
     def policy(self) -> RetentionPolicy:
         """These rules as they are applied: field by field the same."""
-        from etcd_dr.domain.snapshots.retention import RetentionPolicy  # noqa: PLC0415 - a command loads what it uses
+        from etcd_dr.domain.retention.policy import RetentionPolicy  # noqa: PLC0415 - a command loads what it uses
 
         return RetentionPolicy(**{**dict(self), "time_zone": ZoneInfo(self.time_zone)})
 
@@ -402,7 +402,7 @@ class HealthSection(Section):
     def _known(cls, values: dict[str, float]) -> dict[str, float]:
         if not values:
             return values
-        from etcd_dr.domain.health.report import Thresholds  # noqa: PLC0415 - only where limits are configured
+        from etcd_dr.domain.thresholds import Thresholds  # noqa: PLC0415 - only where limits are configured
 
         try:
             Thresholds().with_overrides(values)

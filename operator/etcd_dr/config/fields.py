@@ -34,8 +34,8 @@ from pydantic import (
 )
 
 from etcd_dr.domain.layout import is_cluster_name
-from etcd_dr.domain.records import mistakes
 from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.validation_messages import mistakes
 
 _NO_PATH = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})|^[a-z]+://")
 DIRECTORY = "directory"

@@ -23,7 +23,7 @@ from etcd_dr.config.fields import DIRECTORY, CorrectableValue, kinds_of
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores import StoreSection, parse_store_url
 from etcd_dr.domain.layout import is_cluster_name
-from etcd_dr.domain.records import MISSING, NO_MAPPING, UNKNOWN_KEY, mistakes
+from etcd_dr.domain.validation_messages import MISSING, NO_MAPPING, UNKNOWN_KEY, mistakes
 
 _LONGEST_REPEATED = 60
 """Keys and tokens are longer, and a mistake must not show them."""

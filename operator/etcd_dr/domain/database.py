@@ -15,11 +15,11 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Self
 
 from etcd_dr.domain.cluster import Alarm, Member
-from etcd_dr.domain.health.membership import RaftMembers, StoredMembers
 from etcd_dr.domain.protobuf import Malformed, message_of, varint
+from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.usage import Usage
+    from etcd_dr.domain.usage import Usage
 
 DATABASE = "member/snap/db"
 """Where a member's database lies in its data directory."""

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import FrozenInstanceError, dataclass
 from datetime import datetime
@@ -39,6 +39,7 @@ from typing import (
     get_type_hints,
 )
 
+from etcd_dr.domain.validation_messages import mistakes
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.hints import ShellCommand, hint
 
@@ -50,43 +51,6 @@ _HEX_SHA256 = re.compile(r"[0-9a-f]{64}")
 _EXACT_FLOATS = 1 << 53
 _NOT_OURS = "If another program writes to this prefix, configure a separate prefix for etcd-dr (store.prefix)."
 
-UNKNOWN_KEY = "is not a known key"
-NO_MAPPING = "must be a mapping"
-MISSING = "is missing"
-_TEXTS = {
-    "extra_forbidden": UNKNOWN_KEY,
-    "missing": MISSING,
-    "string_pattern_mismatch": "must match the pattern {pattern}",
-    "literal_error": "must be {expected}",
-    "enum": "must be {expected}",
-    "union_tag_invalid": "must be one of {expected_tags}",
-    "greater_than": "must be greater than {gt}",
-    "greater_than_equal": "must be at least {ge}",
-    "less_than": "must be less than {lt}",
-    "less_than_equal": "must be at most {le}",
-    "finite_number": "must be a finite number",
-    "int_from_float": "must be an integer",
-    "json_invalid": "is not valid JSON",
-    "none_required": "must not be set",
-    "timezone_aware": "must include a time zone, such as Z",
-    "path_type": "must be a path",
-}
-_KINDS = {
-    "string": "text",
-    "int": "an integer",
-    "float": "a number",
-    "bool": "true or false",
-    "bytes": "text",
-    "date": "a date",
-    "datetime": "a timestamp such as 2026-08-20T03:00:00Z",
-    "list": "a list",
-    "tuple": "a list",
-    "set": "a list",
-    "dict": "a mapping",
-    "model": "a mapping",
-    "dataclass": "a mapping",
-    "mapping": "a mapping",
-}
 
 Reader = Callable[[Any], Any]
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -476,38 +440,3 @@ def invalid_record(subject: str, cause: Exception) -> ManifestInvalid:
         place, mistake = next(mistakes(cast("ValidationError", cause)))
         reason = f"{place or 'the record'} {mistake}"
     return ManifestInvalid(f"cannot parse the record: {reason}", subject=subject, next_step=_NOT_OURS)
-
-
-def mistakes(error: ValidationError) -> Iterator[tuple[str, str]]:
-    """Yield where each mistake is (`clusters.0.store`, empty for the whole) and what it is.
-
-    A list that lacks entries only because those that it has are wrong is no mistake of its own.
-    """
-    items = error.errors(include_url=False, include_input=False)
-    holders = {item["loc"][:-1] for item in items if item["loc"]}
-    for item in items:
-        if item["type"] == "too_short" and item["loc"] in holders:
-            continue
-        yield ".".join(str(part) for part in item["loc"]), _said(item["type"], item["msg"], item.get("ctx") or {})
-
-
-def _said(kind: str, message: str, context: Mapping[str, Any]) -> str:
-    if kind in _TEXTS:
-        return _TEXTS[kind].format_map(context)
-    if kind in ("too_short", "too_long"):
-        return _length(kind, context, one="entry", several="entries")
-    if kind in ("string_too_short", "string_too_long"):
-        return _length(kind, context, one="character", several="characters")
-    if kind in ("value_error", "assertion_error"):
-        return message.removeprefix("Value error, ").removeprefix("Assertion failed, ")
-    family, _, how = kind.rpartition("_")
-    wanted = _KINDS.get(family.split("_")[0])
-    if wanted and how in ("type", "parsing", "size", "unicode"):
-        return f"must be {wanted}"
-    return message[:1].lower() + message[1:]  # pydantic's own sentence, as the rest of one of ours
-
-
-def _length(kind: str, context: Mapping[str, Any], *, one: str, several: str) -> str:
-    is_short = kind.endswith("short")
-    number = int(context.get("min_length" if is_short else "max_length", 0))
-    return f"must have {'at least' if is_short else 'at most'} {number} {one if number == 1 else several}"

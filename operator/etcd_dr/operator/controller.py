@@ -20,13 +20,14 @@ from etcd_dr.adapters.context import steady_seconds
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.config import Config, Target
 from etcd_dr.config.cluster import WatchSection
-from etcd_dr.domain.health.cluster_view import ListedMember
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.snapshots.catalogue import Pin, Snapshot
+from etcd_dr.domain.health.upgrade_survey import SurveyedMember
+from etcd_dr.domain.members.cluster_view import ListedMember
+from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.schedule import choose_for_reverification
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.upgrades.report import UpgradeReport, survey_next_minor
-from etcd_dr.domain.upgrades.survey import SurveyedMember
 from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, ObjectMissing, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.changes import ChangeRecording

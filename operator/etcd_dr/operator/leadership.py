@@ -20,7 +20,7 @@ from threading import RLock
 
 from etcd_dr.adapters.context import CancellationSwitch, steady_seconds
 from etcd_dr.config.model import KubernetesSection
-from etcd_dr.domain.leadership import (
+from etcd_dr.domain.operator.leadership import (
     Candidacy,
     LeaseRecord,
     LeaseTimings,

@@ -25,9 +25,10 @@ from prometheus_client.registry import Collector
 
 from etcd_dr import __version__
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.judgement import count_unsigned
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import is_ahead
 from etcd_dr.domain.upgrades.report import OutlookVerdict
 from etcd_dr.operator.status import ClusterState, StatusBoard

@@ -16,8 +16,16 @@ from datetime import datetime
 from functools import partial
 
 from etcd_dr.config import Config
-from etcd_dr.domain.health.report import Finding, Severity
-from etcd_dr.domain.notifications import Item, Ledger, Notification, Preferences, conditions_of, decide, runbook_page
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.operator.notifications import (
+    Item,
+    Ledger,
+    Notification,
+    Preferences,
+    conditions_of,
+    decide,
+    runbook_page,
+)
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.operator.jobs import Loop, error_fields, log_failure
 from etcd_dr.operator.metrics import OperatorMetrics

@@ -1,4 +1,4 @@
-"""EtcdRecovery resources: assessed and planned here, and carried out after a person's word (domain/recovery/request.py).
+"""EtcdRecovery resources: assessed and planned here, and carried out after a person's word (domain/operator/recovery_requests.py).
 
 - Session, planner, journal and executor are those of `etcd-dr recover`, which can take over at any point.
 - One thread for each cluster, in its leader, does one thing at a time. What it does is claimed first, with a status that
@@ -25,12 +25,9 @@ from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
 from etcd_dr.commands import PlanChoice
 from etcd_dr.config import Target
 from etcd_dr.config.connections import PodsSection
-from etcd_dr.domain.recovery.candidate import Way
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
-from etcd_dr.domain.recovery.plan import Plan, PlanFacts
-from etcd_dr.domain.recovery.request import (
+from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer
+from etcd_dr.domain.operator.recovery_requests import (
     Move,
-    RecoveryAnswer,
     answer_of,
     assessed,
     awaiting_approval,
@@ -46,7 +43,10 @@ from etcd_dr.domain.recovery.request import (
     stopped,
     why_outdated,
 )
-from etcd_dr.domain.requests import Request, RequestKind, RequestPhase, RequestStatus, refused
+from etcd_dr.domain.operator.requests import Request, RequestKind, RequestPhase, RequestStatus, refused
+from etcd_dr.domain.recovery.candidate import Way
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
+from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.errors import (
     Cancelled,
     ConfigError,

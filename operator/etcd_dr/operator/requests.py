@@ -27,7 +27,7 @@ from prometheus_client import CollectorRegistry
 
 from etcd_dr.config import Config
 from etcd_dr.config.model import KubernetesSection
-from etcd_dr.domain.requests import (
+from etcd_dr.domain.operator.requests import (
     INTERRUPTED,
     UID_LABEL,
     RecordChanges,

@@ -19,10 +19,10 @@ from typing import Any, Literal
 
 from etcd_dr.domain.changes.change_log import PreviousSegment, usable_bases
 from etcd_dr.domain.changes.recording import Gap, RecordedEnd, RecordingState
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import Cancelled, Failure, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import Loop, as_ours, log_failure

@@ -29,14 +29,16 @@ from typing import TypeVar
 
 from etcd_dr.boltdb import open_versions
 from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.objects.inventory import Counts, SnapshotObjects, count_objects, hit_hardest, lost_by_namespace
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Pin, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.schedule import CronSchedule, DueRun, drill_is_due, next_run, retry_delay
 from etcd_dr.domain.snapshots.selection import parse_selector, select
-from etcd_dr.domain.snapshots.usage import UsageTable
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.usage import UsageTable
 from etcd_dr.errors import (
     Busy,
     Cancelled,

@@ -1,11 +1,11 @@
-"""Keep a standby replica's view of a cluster in step with the leader's (domain/leader_status.py)."""
+"""Keep a standby replica's view of a cluster in step with the leader's (domain/operator/leader_status.py)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
 
-from etcd_dr.domain.leader_status import LeaderStatus, RecordedProgress
+from etcd_dr.domain.operator.leader_status import LeaderStatus, RecordedProgress
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Clock
 

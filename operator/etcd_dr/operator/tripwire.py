@@ -16,7 +16,8 @@ from functools import partial
 from threading import RLock
 
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import KeyFall, Pin, Snapshot, some_namespaces
+from etcd_dr.domain.snapshots.pin import KeyFall, Pin, some_namespaces
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import (
     PINNED_BY,
     KeyReading,

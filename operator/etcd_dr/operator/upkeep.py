@@ -9,9 +9,9 @@
 
 from __future__ import annotations
 
+from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.upkeep.plan import Obstacle, Reason, UpkeepPlan, plan_upkeep, snapshot_under_way
-from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import held

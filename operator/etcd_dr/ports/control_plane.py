@@ -27,7 +27,7 @@ from typing import Protocol, runtime_checkable
 
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.health.observation import Answer, ClockReading
+from etcd_dr.domain.members.observation import Answer, ClockReading
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import FileEntry, MountUse, ResourceKind, ServiceReport, TalosResource, TalosVersion

@@ -18,7 +18,7 @@ from typing import NamedTuple, Protocol, Self
 
 from etcd_dr.domain.cluster import Alarm, KeyCount, Member, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv, KeyVersion
-from etcd_dr.domain.health.observation import Answer, Certificate, CertificateRole, HttpProbe
+from etcd_dr.domain.members.observation import Answer, Certificate, CertificateRole, HttpProbe
 from etcd_dr.domain.nodes.surroundings import LoginInUse
 
 

@@ -27,8 +27,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from etcd_dr.domain.health.observation import KubernetesStatus
 from etcd_dr.domain.left_behind import ClosedWebhook
+from etcd_dr.domain.members.observation import KubernetesStatus
 from etcd_dr.domain.objects.resources import Resource, Resources
 
 Document = dict[str, Any]

@@ -37,8 +37,8 @@ from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
+    from etcd_dr.domain.retention.lifecycle import LifecycleAction
     from etcd_dr.domain.snapshots.hidden import HiddenObject
-    from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
 
 MAKE_ONE = hint("To create a signing key, run:", ShellCommand("etcd-dr keygen --signing --to signing.key"))
 OnOmitted = Callable[[str], object]

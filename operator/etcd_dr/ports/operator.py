@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal, Protocol
 
-from etcd_dr.domain.leadership import LeaseRecord
-from etcd_dr.domain.notifications import Notification
-from etcd_dr.domain.requests import Request, RequestKind, RequestOrder, RequestStatus
+from etcd_dr.domain.operator.leadership import LeaseRecord
+from etcd_dr.domain.operator.notifications import Notification
+from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder, RequestStatus
 from etcd_dr.ports.context import Cancellation
 
 

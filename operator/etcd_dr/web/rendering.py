@@ -21,11 +21,11 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
-from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin
 from etcd_dr.domain.readiness.rpo_history import Stretch
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.domain.text import age, duration, is_ahead, long_duration, plain, size
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.paste import Paste
 

@@ -31,7 +31,7 @@ from etcd_dr.config.connections import (
     SystemdSection,
 )
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.health.cluster_view import is_loopback, place_of
+from etcd_dr.domain.members.cluster_view import is_loopback, place_of
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup, node_name, preferred_url, routable_hosts
 from etcd_dr.domain.text import host_and_port
 from etcd_dr.errors import ConfigError, EtcdError, NodeError

@@ -34,14 +34,15 @@ if TYPE_CHECKING:  # a command about snapshots loads nothing of nodes and recove
     from etcd_dr.adapters.kubernetes.members import SetMembers
     from etcd_dr.adapters.talos.members import TalosNodes
     from etcd_dr.config.fields import Section
+    from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
     from etcd_dr.domain.health.findings.rule import ClusterRound
-    from etcd_dr.domain.health.observation import Observation
-    from etcd_dr.domain.nodes.report import HostsObservation, NodeAccess, TalosObservation
+    from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+    from etcd_dr.domain.health.upgrade_survey import SurveyedMember
+    from etcd_dr.domain.members.member_records import MemberRecords
+    from etcd_dr.domain.members.observation import Observation
+    from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-    from etcd_dr.domain.snapshots.facts import SnapshotFacts
     from etcd_dr.domain.snapshots.tripwire import TripwireTerms
-    from etcd_dr.domain.upgrades.member_records import MemberRecords
-    from etcd_dr.domain.upgrades.survey import SurveyedMember
     from etcd_dr.ports.control_plane import ControlPlane, MemberFiles, TalosNode
     from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
     from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
@@ -113,7 +114,7 @@ class NoMembers:
         self.clock = clock
 
     def observe(self, *, looks_at_peers: bool = True) -> Observation:  # noqa: ARG002 - as ClusterObserver
-        from etcd_dr.domain.health.observation import Observation
+        from etcd_dr.domain.members.observation import Observation
 
         return Observation(self.clock.now(), ())
 
@@ -174,7 +175,7 @@ def patience(target: Target, section: Section, key: str) -> float:
 
 def health_watch(target: Target, context: Context, *, cluster: str) -> HealthWatch:
     """Return what checks this cluster round after round."""
-    from etcd_dr.domain.health.report import Thresholds
+    from etcd_dr.domain.thresholds import Thresholds
     from etcd_dr.workflows.health.check_health import HealthWatch
 
     is_unasked = target.watch is not None and not target.has_members
@@ -373,7 +374,7 @@ def _etcd_look(
 ) -> EtcdLook:
     """Return how members are asked: each for `seconds` at most, and all before the doctor's own deadline."""
     from etcd_dr.adapters.context import CancellablePause
-    from etcd_dr.domain.health.report import Thresholds
+    from etcd_dr.domain.thresholds import Thresholds
     from etcd_dr.workflows.nodes.examine import EtcdLook
 
     total = _ROUND_SHARE * deadline
@@ -478,7 +479,7 @@ def open_directory(path: Path, context: Context, *, wal: str | None) -> tuple[Ca
 def read_directory(path: Path, context: Context, *, wal: str | None) -> SurveyedMember:
     """Return what a data directory on this machine tells, or a copy of one. Raises as `open_directory`, and NodeError."""
     from etcd_dr.adapters.platforms.member_files import read_member_records
-    from etcd_dr.domain.upgrades.survey import SETTINGS, SurveyedMember
+    from etcd_dr.domain.health.upgrade_survey import SETTINGS, SurveyedMember
 
     open_files, _ = open_directory(path, context, wal=wal)
     records = read_member_records(open_files(), member_id=None)

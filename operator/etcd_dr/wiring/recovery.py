@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.config import Target
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.nodes.surroundings import Difference
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, SeenControlPlane

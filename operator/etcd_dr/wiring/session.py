@@ -26,10 +26,11 @@ from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, NOTHING_LOST, Can
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import ByHand, ReplaceFiles
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.keys import derive_recipients
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.selection import named_selector, trust_named
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import plain
 from etcd_dr.errors import (
     Cancelled,

@@ -10,10 +10,10 @@ from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config import Target
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.report import Thresholds
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.nodes.probes import member_liveness_seconds
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.upkeep.plan import NodeLimits, PlannedMember
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, KubernetesError, UsageError
 from etcd_dr.ports.context import Context

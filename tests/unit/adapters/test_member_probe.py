@@ -15,7 +15,7 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.database import StoredVersions
-from etcd_dr.domain.health.observation import CertificateRole, HttpHealth, HttpProbe
+from etcd_dr.domain.members.observation import CertificateRole, HttpHealth, HttpProbe
 from fakes.etcd_section import etcd_section
 from fakes.loopback import listening, server_tls
 from real.peers.page_server import Answer, PageServer, response

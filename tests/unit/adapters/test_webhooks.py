@@ -12,8 +12,8 @@ import pytest
 
 from etcd_dr.adapters.webhooks import PAGERDUTY_URL, Webhook, generic_body, pagerduty_events, slack_body, teams_body
 from etcd_dr.config.model import NotificationSection
-from etcd_dr.domain.health.report import Severity
-from etcd_dr.domain.notifications import ConditionChange, Item, Notification
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, FileUnreadable, NotificationFailed, NotificationRefused
 from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import MORNING

@@ -9,9 +9,10 @@ import pytest
 
 from etcd_dr.cli.health import change_line, clipped, finding_block, report_page
 from etcd_dr.cli.output import Screen, rendered
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.health.report import Finding, HealthReport, MemberHealth, MemberRole, Severity, for_people
+from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole, for_people
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.hints import ShellCommand, hint
 from fakes.health_round import judged
 from scenarios.command_line import CommandLine, Stream

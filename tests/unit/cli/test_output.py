@@ -37,7 +37,7 @@ from etcd_dr.cli.output import (
     status_of_code,
     table,
 )
-from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
 from etcd_dr.domain.readiness.report import Answer

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from etcd_dr.config.cluster import TripwireSection
 from etcd_dr.config.model import KubernetesSection, LeaseSection, NotificationSection, PageSection
-from etcd_dr.domain.leadership import LeaseTimings, lease_name
+from etcd_dr.domain.operator.leadership import LeaseTimings, lease_name
 from rows import rows
 
 PROXY = {"trusted_addresses": ["10.0.0.7"]}

@@ -9,7 +9,7 @@ from datetime import timedelta
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcd_dr.domain.leadership import (
+from etcd_dr.domain.operator.leadership import (
     Candidacy,
     LeaseRecord,
     LeaseTimings,

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 
 import pytest
 
+from etcd_dr.domain.cluster_content import KnownUsers, LoginResult, StoredUser, known_users
 from etcd_dr.domain.nodes.surroundings import LoginInUse, compare_login
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.content import KnownUsers, LoginResult, StoredUser, known_users
 
 THEN = datetime(2026, 8, 20, 3, tzinfo=UTC)
 USERS = KnownUsers(names=("bob", "root"), count=2)

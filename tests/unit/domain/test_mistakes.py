@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 import pytest
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, ValidationError
 
-from etcd_dr.domain.records import mistakes
+from etcd_dr.domain.validation_messages import mistakes
 
 
 class Inner(BaseModel):

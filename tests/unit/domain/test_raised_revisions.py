@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.raised_revisions import (
+from etcd_dr.domain.snapshots.raised_revisions import (
     LEAST_BUMP,
     bump_for,
     is_one_history,
@@ -18,7 +18,7 @@ from etcd_dr.domain.raised_revisions import (
     written_by,
     written_in,
 )
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import moment, snapshot
 
 START = moment("2026-08-20 00:00")

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.requests import Request, RequestAction, RequestKind, RequestPhase, decide, due_to_go_at
+from etcd_dr.domain.operator.requests import Request, RequestAction, RequestKind, RequestPhase, decide, due_to_go_at
 from fakes.clock import MORNING
 
 HOUR = timedelta(hours=1)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from etcd_dr.domain.requests import (
+from etcd_dr.domain.operator.requests import (
     UID_LABEL,
     RecordChanges,
     Request,
@@ -15,7 +15,7 @@ from etcd_dr.domain.requests import (
     plan_records,
     snapshot_answer,
 )
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import catalogue_of
 from fakes.clock import MORNING
 from fakes.shorthand import changed, written

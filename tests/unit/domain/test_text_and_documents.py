@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 import etcd_dr
 from etcd_dr.domain import documents
 from etcd_dr.domain.documents import as_document
-from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.text import age, count, duration, moment, one_line, plain, rate, size
 
 NOW = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from etcd_dr.domain.defragmentation import UpkeepRecord
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.upkeep.plan import PlannedMember, UpkeepPlan, plan_upkeep, short_liveness_probe
-from etcd_dr.domain.upkeep.record import UpkeepRecord
 from fakes.health_round import Members
 
 MIB = 1 << 20

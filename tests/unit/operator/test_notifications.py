@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from datetime import timedelta
 
-from etcd_dr.domain.notifications import Preferences
+from etcd_dr.domain.operator.notifications import Preferences
 from etcd_dr.errors import Failure, FileUnreadable, NotificationFailed
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import NotificationSender, Outbox, Receiver, may_notify

@@ -14,13 +14,14 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.changes.recording import Gap, RecordingState
-from etcd_dr.domain.health.observation import Answer
-from etcd_dr.domain.health.report import Finding, MemberHealth, MemberRole, Severity
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.report import MemberHealth, MemberRole
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
 from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
 from etcd_dr.domain.snapshots.catalogue import Catalogue, RecoveredSnapshot
 from etcd_dr.domain.snapshots.proof import ProofResult
-from etcd_dr.domain.snapshots.usage import StoredUsage
+from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.status import ClusterState, StatusBoard

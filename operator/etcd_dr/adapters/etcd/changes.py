@@ -34,7 +34,7 @@ from etcd_dr.adapters.etcd.connection import EVERY_KEY, PROBE_KEY, Deadline, Mem
 from etcd_dr.adapters.etcd.failures import is_connection_failure, is_too_large
 from etcd_dr.adapters.etcd.proto import kv_pb2, rpc_pb2
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.objects.keys import ANY_PREFIX
+from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.protobuf import Malformed, signed, varint
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdDrError, EtcdError, MemberUnreachable, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint

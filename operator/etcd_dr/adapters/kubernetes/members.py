@@ -26,7 +26,7 @@ from etcd_dr.adapters.kubernetes.secrets import ClientFiles
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi, open_statefulset
 from etcd_dr.adapters.platforms.settings import ConfigFile, EtcdSettings
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
-from etcd_dr.domain.health.cluster_view import is_loopback, place_of
+from etcd_dr.domain.members.cluster_view import is_loopback, place_of
 from etcd_dr.domain.nodes.clients import PodEtcd
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, ConfigError, KubernetesError, MemberNotAsked

@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Any, Literal
 from pydantic import ValidationError
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi, Watch
-from etcd_dr.domain.documents import chosen_document, time_document
-from etcd_dr.domain.leadership import LeaseRecord, lease_name
-from etcd_dr.domain.recovery.request import RecoveryAnswer, RecoverySpec
-from etcd_dr.domain.requests import (
+from etcd_dr.domain.documents import chosen_document
+from etcd_dr.domain.operator.leadership import LeaseRecord, lease_name
+from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
+from etcd_dr.domain.operator.requests import (
     NO_CAUTION,
     Condition,
     DrillAnswer,
@@ -38,6 +38,7 @@ from etcd_dr.domain.requests import (
     RequestStatus,
     SnapshotAnswer,
 )
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import ApiDenied, Failure
 from etcd_dr.hints import ShellCommand, hint, truncate_hint
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList

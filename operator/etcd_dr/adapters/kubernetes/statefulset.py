@@ -12,7 +12,7 @@ from pathlib import Path
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.config.connections import PodsSection
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, Failure, KubernetesError, ResourceMissing
 from etcd_dr.hints import ShellCommand, hint

@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 from etcd_dr.adapters.platforms.data_directory import path_status
 from etcd_dr.adapters.platforms.settings import EtcdSettings
 from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
-from etcd_dr.domain.health.observation import ClockReading
+from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.etcd import Launch
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport, PathStatus, UnitState
 from etcd_dr.errors import Failure, NodeError, NodeUnreachable

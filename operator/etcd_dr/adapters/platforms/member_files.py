@@ -23,7 +23,7 @@ from etcd_dr.boltdb import single_pages
 from etcd_dr.boltdb.peek import peek_records
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.upgrades.member_records import (
+from etcd_dr.domain.members.member_records import (
     DATABASE,
     LOG,
     RAFT_SNAPSHOT,

@@ -22,9 +22,9 @@ from etcd_dr.adapters.platforms.this_host import open_shell
 from etcd_dr.adapters.programs import Write
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.domain.health.log_causes import has_served
+from etcd_dr.domain.members.member_records import FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.upgrades.member_records import FILES, MemberRecords
 from etcd_dr.errors import NodeError, NodeFault, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation

@@ -37,7 +37,7 @@ from etcd_dr.adapters.platforms.node import KUBELET, EtcdService, NodeGroup, ope
 from etcd_dr.adapters.platforms.settings import READ_CONFIG
 from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
 from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
 from etcd_dr.domain.nodes.report import ContainerStatus, NodeReport
 from etcd_dr.domain.text import for_count, host_and_port

@@ -54,7 +54,8 @@ from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, MemberList, MemberStatus
 from etcd_dr.domain.database import DatabasePeek, HashKv
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, Certificate, CertificateRole, HttpProbe, MemberMetrics
+from etcd_dr.domain.members.member_records import V2_MARKS
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Certificate, CertificateRole, HttpProbe, MemberMetrics
 from etcd_dr.domain.nodes.talos import (
     DATABASE_FILE,
     ETCD_SPEC,
@@ -66,7 +67,6 @@ from etcd_dr.domain.nodes.talos import (
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits, companion_name
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.domain.snapshots.stream import StreamCheck
-from etcd_dr.domain.upgrades.member_records import V2_MARKS
 from etcd_dr.domain.write_ahead_log import written_part
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, Failure
 from etcd_dr.hints import ShellCommand, hint

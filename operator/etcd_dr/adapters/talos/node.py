@@ -33,7 +33,7 @@ from etcd_dr.adapters.talos.connection import COMPARE_CLOCKS, NodeConnection
 from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2, state_grpc, state_pb2
 from etcd_dr.adapters.talos.stream import TalosStream
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
-from etcd_dr.domain.health.observation import ClockReading
+from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.talos import (
     FileEntry,

@@ -29,7 +29,7 @@ from cryptography.x509.oid import NameOID
 
 from etcd_dr.adapters.connections import described
 from etcd_dr.adapters.local_files import in_memory, read_named
-from etcd_dr.domain.health.observation import Certificate, CertificateRole
+from etcd_dr.domain.members.observation import Certificate, CertificateRole
 from etcd_dr.domain.nodes.talos import API_PORT
 from etcd_dr.domain.text import as_utf8, host_and_port
 from etcd_dr.errors import ConfigError

@@ -27,11 +27,12 @@ from etcd_dr.commands import SnapshotFetch
 from etcd_dr.domain.cluster import LEFT_BY_34, EtcdVersion, outgrows_default_quota, restore_by_hand, restore_tool
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, Server
-from etcd_dr.domain.raised_revisions import bump_for
 from etcd_dr.domain.records import Digest
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
+from etcd_dr.domain.snapshots.raised_revisions import bump_for
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, size
 from etcd_dr.domain.text import moment as moment_words
 from etcd_dr.errors import SnapshotNotFound, UsageError

@@ -23,8 +23,9 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.retention import moments_without
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Pin, Snapshot
-from etcd_dr.domain.snapshots.retention import RetentionDecision, RetentionPolicy
+from etcd_dr.domain.retention.policy import RetentionDecision, RetentionPolicy
+from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import ago, count, plain, size, table_age
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint

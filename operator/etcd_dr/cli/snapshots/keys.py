@@ -20,11 +20,13 @@ from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, confirm, open_place
 from etcd_dr.cli.snapshots.show import choose, signer_word
 from etcd_dr.commands import Keygen, SnapshotSign
-from etcd_dr.domain.documents import as_document, time_document
+from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.signatures import Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import RemovedSnapshot, Snapshot
+from etcd_dr.domain.snapshots.catalogue import RemovedSnapshot
 from etcd_dr.domain.snapshots.selection import parse_selector
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, for_count, table_age
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import FileUnreadable, ProofFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue

@@ -26,8 +26,8 @@ from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores import parse_store_url
 from etcd_dr.domain.documents import as_document
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import SourceFacts
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, duration, size
 from etcd_dr.errors import FileExists, FileUnreadable, ProofFailed, StoreFull, UsageError
 from etcd_dr.hints import ShellCommand, hint

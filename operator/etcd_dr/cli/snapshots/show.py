@@ -37,10 +37,11 @@ from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.usage import usage_page
 from etcd_dr.commands import Meant, SnapshotList, SnapshotShow
 from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, DataPresence, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
-from etcd_dr.domain.snapshots.usage import how_to_see_more
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.text import ago, count, duration, is_ahead, long_duration, moment, size, table_age
+from etcd_dr.domain.usage import how_to_see_more
 from etcd_dr.errors import StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
@@ -103,7 +104,8 @@ def choose_moment(
 
     Only for a time or a revision the log is looked for, which is one listing.
     """
-    from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Moment
+    from etcd_dr.domain.changes.change_log import Moment
+    from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 
     if not isinstance(selector, AtTime | AtRevision) or not any(place.store.list_folders(place.layout.changes)):
         return Moment.of(choose(run, catalogue, selector, uses_content=uses_content))

@@ -12,7 +12,7 @@ from etcd_dr.cli.process import stopped_by_signals
 from etcd_dr.cli.run import Run, open_place
 from etcd_dr.commands import SnapshotUndelete
 from etcd_dr.domain.documents import as_document
-from etcd_dr.domain.snapshots.undelete import UndeletePlan
+from etcd_dr.domain.retention.undelete import UndeletePlan
 from etcd_dr.domain.text import count, moment, table_age
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.undelete import prepare_undelete, undelete

@@ -8,7 +8,7 @@ from etcd_dr.cli.output import Cell, Page, table
 from etcd_dr.domain.text import size
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.usage import UsageTable
+    from etcd_dr.domain.usage import UsageTable
 
 _FIGURES = ("KEYS", "BYTES", "OLD REVISIONS", "OLD BYTES")
 

@@ -29,12 +29,14 @@ from etcd_dr.cli.snapshots.show import (
 from etcd_dr.cli.snapshots.status import answer
 from etcd_dr.commands import DrillRun, Meant, SnapshotVerify
 from etcd_dr.config import Target
-from etcd_dr.domain.documents import as_document, time_document
+from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.nodes.surroundings import Difference
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.proof import RECOVERY_PHASES, DrilledMoment, DrillRecord, Proof, ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, duration
 from etcd_dr.domain.text import moment as moment_words
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.domain.watched.file_kind import InspectedFile
 from etcd_dr.errors import Busy, MemberUnreachable, ProofFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint

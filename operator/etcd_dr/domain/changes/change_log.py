@@ -39,11 +39,11 @@ from itertools import groupby, pairwise, takewhile
 from typing import Annotated, Literal
 
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId, parse_time_text, time_text
-from etcd_dr.domain.raised_revisions import is_one_history, revision_of
 from etcd_dr.domain.records import NOT_WRITTEN, Count, Digest, StoredRecord
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import StageFacts
-from etcd_dr.domain.snapshots.selection import Moment as Moment  # noqa: PLC0414 - who works with the log takes it from here
+from etcd_dr.domain.snapshots.raised_revisions import is_one_history, revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import IN_STEP, is_ahead, long_duration
 
 HIGHEST_REVISION = (1 << 63) - 1
@@ -455,3 +455,24 @@ def _runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
 
 def _reach(segment: Segment) -> tuple[int, datetime]:
     return segment.name.last, segment.name.until
+
+
+@dataclass(frozen=True)
+class Moment:
+    """The state of a cluster at a time or a revision: a snapshot, and the changes behind it up to there.
+
+    `revision` None: the last one that had come `at` that time, which the last segment knows. `unsure`: that time lies
+    between these two, in which the recording changed hands, or its clock was set. All revisions are there, and of those
+    only the order is known: none of them is taken.
+    """
+
+    snapshot: Snapshot
+    segments: tuple[Segment, ...]
+    at: datetime
+    revision: int | None = None
+    unsure: tuple[datetime, datetime] | None = None
+
+    @classmethod
+    def of(cls, snapshot: Snapshot) -> Moment:
+        """Return a snapshot as it is."""
+        return cls(snapshot, (), snapshot.taken_at, revision_of(snapshot))

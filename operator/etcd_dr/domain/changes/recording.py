@@ -19,14 +19,15 @@ from itertools import pairwise
 
 from etcd_dr.domain.changes.change_log import STILL_RECORDED, ChangeLog, Covered, Segment, SegmentName, Span
 from etcd_dr.domain.changes.retention import KeptLog
-from etcd_dr.domain.documents import time_document
-from etcd_dr.domain.health.report import EvidenceValue, Finding, Severity
+from etcd_dr.domain.findings import EvidenceValue, Finding, Severity
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.protobuf import encoded_field, message_of
-from etcd_dr.domain.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import LateTime
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, is_ahead, long_duration, moment, size
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 

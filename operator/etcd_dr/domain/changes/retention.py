@@ -25,9 +25,9 @@ from itertools import groupby
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName, Span
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.new_beginning import newest_good
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _SETTLED = timedelta(days=1)
 

@@ -10,8 +10,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 
 from etcd_dr.domain.documents import chosen_document
-from etcd_dr.domain.health.report import Code, Finding, Severity, finding_document, worst_severity
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.findings import Code, Finding, Severity, worst_severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.report import finding_document
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout

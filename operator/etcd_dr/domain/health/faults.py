@@ -13,9 +13,9 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from etcd_dr.domain.health.cluster_view import place_of, same_place
+from etcd_dr.domain.findings import Code
 from etcd_dr.domain.health.log_causes import Cause, fill_hint
-from etcd_dr.domain.health.report import Code
+from etcd_dr.domain.members.cluster_view import place_of, same_place
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.hints import ShellCommand, hint
 

@@ -36,7 +36,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 
-from etcd_dr.domain.health.report import Code
+from etcd_dr.domain.findings import Code
 from etcd_dr.domain.text import one_line
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 

@@ -3,7 +3,7 @@
 - A finding has a stable `code` (docs/reference/findings.md lists all), says what it saw as evidence, and what to do
   next. Rules find them (domain/health/findings).
 - Rows are the listed members, by name, followed by endpoints that belong to none of them. Who is who is worked out
-  before (domain/health/cluster_view.py).
+  before (domain/members/cluster_view.py).
 - The report's severity is that of its worst finding, and its exit status is what Nagios expects of a check.
 - The document is the stable shape of `health -o json` (docs/reference/json-output.md); a fact that is
   not known is null, never left out.
@@ -11,26 +11,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Self
+from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberStatus
+from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.documents import chosen_document, exact_document
-from etcd_dr.domain.health.cluster_view import ClusterView, ListedMember, alarm_kinds, status_of
-from etcd_dr.domain.health.observation import Certificate, EndpointObservation, Observation
-from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
+from etcd_dr.domain.findings import Finding, Severity, worst_severity
+from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember, alarm_kinds, status_of
+from etcd_dr.domain.members.observation import Certificate, EndpointObservation, Observation
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.text import count, without_host
-from etcd_dr.domain.upkeep.record import Defragmentation
-from etcd_dr.errors import AccessDenied, ConfigError, Failure
+from etcd_dr.errors import AccessDenied, Failure
 from etcd_dr.hints import hint
 
 OUT_OF_REACH = "not queried, because the client URL is reachable only from the member's own host"
-_RECLAIMABLE_QUOTA_SHARE = 0.1
-_DATA_LOSS_CODES = frozenset({"data.older_than_snapshot", "data.mass_deletion"})
 _MAX_FINDINGS_IN_SUMMARY = 3
 _QUORUM_WORDS = {
     QuorumVerdict.HELD: "has quorum",
@@ -38,83 +37,6 @@ _QUORUM_WORDS = {
     QuorumVerdict.LOST_MAY_RETURN: "quorum is lost, possibly only temporarily",
     QuorumVerdict.CANNOT_TELL: "quorum status is unknown",
 }
-EvidenceValue = str | int | float | bool | None
-
-
-class Severity(StrEnum):
-    """How bad it is. `info` is worth reading and no reason to act; `unknown`: it could not be found out."""
-
-    OK = "ok"
-    INFO = "info"
-    WARNING = "warning"
-    UNKNOWN = "unknown"
-    CRITICAL = "critical"
-
-    @property
-    def rank(self) -> int:
-        """Its place from best (0) to worst; critical is worse than unknown, unknown worse than a warning."""
-        return list(Severity).index(self)
-
-    @property
-    def exit_status(self) -> int:
-        """What a Nagios plugin would end with: 0 ok (info too), 1 warning, 2 critical, 3 unknown."""
-        return _NAGIOS[self]
-
-
-_NAGIOS = {Severity.OK: 0, Severity.INFO: 0, Severity.WARNING: 1, Severity.CRITICAL: 2, Severity.UNKNOWN: 3}
-
-
-@dataclass(frozen=True, slots=True)
-class Code:
-    """What users read about a code: docs/reference/findings.md is made from it, and `doctor --explain` prints it.
-
-    `severity` names all that it may have, the usual one first. `symptom` is what people see, `remedy` what to do and
-    why, `checked` which question finds it. `may_pass`: a second look some seconds later often tells more, or finds it
-    gone.
-    """
-
-    name: str
-    severity: str
-    symptom: str
-    remedy: str
-    checked: str = "The members' responses to `etcd-dr health`."
-    may_pass: bool = False
-
-    @property
-    def severities(self) -> tuple[Severity, ...]:
-        return tuple(map(Severity, self.severity.split(", ")))
-
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """One thing that a rule found. `member` is the member's label or an endpoint; None: the cluster as a whole.
-
-    `summary` is lowercase without a full stop; `next_step` is full sentences with a command that can be pasted.
-    `about` tells findings of one code and member apart: the peer, the certificate's role, the fault.
-    """
-
-    code: str
-    severity: Severity
-    summary: str
-    next_step: str
-    member: str | None = None
-    evidence: Mapping[str, EvidenceValue] = field(default_factory=dict)
-    about: str = ""
-
-    @property
-    def identity(self) -> tuple[str, str | None, str]:
-        """What makes it the same finding in the next round."""
-        return (self.code, self.member, self.about)
-
-    @property
-    def headline(self) -> str:
-        """The summary, prefixed with the member that it is about."""
-        return f"{self.member}: {self.summary}" if self.member else self.summary
-
-    @property
-    def is_data_loss(self) -> bool:
-        """Whether the running cluster is missing data that it used to have."""
-        return self.code in _DATA_LOSS_CODES
 
 
 def for_people(findings: Iterable[Finding]) -> tuple[Finding, ...]:
@@ -173,11 +95,6 @@ def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
 def data_loss_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Return the findings with those about data loss first, and otherwise in the same order."""
     return tuple(sorted(findings, key=lambda finding: not finding.is_data_loss))
-
-
-def worst_severity(findings: Iterable[Finding]) -> Severity:
-    """Return the worst severity of all findings; `ok` where there are none."""
-    return max((finding.severity for finding in findings), key=lambda severity: severity.rank, default=Severity.OK)
 
 
 class MemberRole(StrEnum):
@@ -432,100 +349,3 @@ def health_document(report: HealthReport) -> dict[str, Any]:
 def finding_document(finding: Finding) -> dict[str, Any]:
     evidence = dict(finding.evidence)  # with all the digits that a rule gave it
     return {**chosen_document(finding, "code severity member summary next_step"), "evidence": evidence}
-
-
-@dataclass(frozen=True, slots=True)
-class Thresholds:
-    """Limits of single rules. A rule fires when its number is reached, unless said otherwise.
-
-    `health.thresholds` in the configuration overrides single ones by these names (docs/reference/health-thresholds.md).
-    """
-
-    slow_round_trip_seconds: float = 1.0
-    """Status or a linearizable read took this long; etcd itself logs applies above 0.1 s as slow."""
-    learner_stuck_seconds: float = 900.0
-    """A learner is meant to be promoted in minutes; it adds no vote until then (etcd's learner design)."""
-    applied_lag_warning: float = 1000.0
-    applied_lag_critical: float = 5000.0
-    """Entries committed and not applied; at 5000 etcd refuses requests (v3_server.go,
-    maxGapBetweenApplyAndCommitIndex)."""
-    revision_lag: float = 10_000.0
-    """Revisions behind the newest member: about what a snapshot transfer instead of the log is made for."""
-    quota_warning_ratio: float = 0.75
-    quota_critical_ratio: float = 0.85
-    """Share of the quota in use; OpenShift's alerts draw the same lines. At 1.0 all writes are refused."""
-    assumed_quota_bytes: float = 0.0
-    """The quota where neither status nor metrics tell it; 0: unknown, and the rule stays silent."""
-    fragmented_ratio: float = 0.5
-    fragmented_min_bytes: float = 100 * 1024.0 * 1024.0
-    """Less than this share of the file is in use, and at least this much can be reclaimed. See `is_fragmented`."""
-    growth_horizon_seconds: float = 4 * 3600.0
-    growth_min_history_seconds: float = 1800.0
-    """The database will reach its quota within the horizon at the pace of the history (etcd-mixin)."""
-    leader_changes_per_hour: float = 4.0
-    """Leader changes within an hour; etcd-mixin alerts at 4 in 15 minutes."""
-    failed_proposals: float = 5.0
-    failed_proposals_window_seconds: float = 900.0
-    """Failed proposals within the window (etcd-mixin)."""
-    fsync_advice_seconds: float = 0.010
-    fsync_warning_seconds: float = 0.5
-    fsync_critical_seconds: float = 1.0
-    """99th percentile of WAL fsync: etcd's hardware guide asks for 10 ms; etcd-mixin warns at 0.5 s
-    and pages at 1 s."""
-    commit_advice_seconds: float = 0.025
-    commit_warning_seconds: float = 0.25
-    """99th percentile of backend commit: etcd's tuning guide asks for 25 ms; etcd-mixin warns at 0.25 s."""
-    disk_min_samples: float = 100.0
-    disk_window_seconds: float = 600.0
-    """A percentile needs this many observations, and is taken over this window where there is a history."""
-    peer_round_trip_seconds: float = 0.15
-    """99th percentile between two members (etcd-mixin)."""
-    certificate_warning_days: float = 30.0
-    certificate_critical_days: float = 7.0
-    certificate_lifetime_share: float = 0.25
-    """Short-lived certificates are judged by their lifetime: the limits are at most this share of it."""
-    ca_warning_days: float = 90.0
-    ca_critical_days: float = 30.0
-    """Replacing a CA takes a rolling change of every member, so the limits are earlier."""
-    clock_skew_warning_seconds: float = 1.0
-    clock_skew_critical_seconds: float = 30.0
-    """Distance between clocks beyond the resolution of the reading; etcd logs a warning at 1 s (rafthttp, probing)."""
-    snapshot_stale_warning_intervals: float = 1.5
-    snapshot_stale_critical_intervals: float = 2.0
-    """Age of the newest proven snapshot, in intervals of the schedule."""
-    version_mix_seconds: float = 3600.0
-    """Mixed minor versions are an upgrade under way for this long, and worth a warning afterwards."""
-
-    def is_fragmented(self, status: MemberStatus, *, quota: float | None) -> bool:
-        """Return whether defragmenting a member reclaims enough space to justify blocking it.
-
-        That is the case if most of the file is free, or if the file is close to the quota. `quota` is in bytes.
-        """
-        if status.db_in_use_bytes is None:
-            return False
-        reclaimable_bytes = status.db_size_bytes - status.db_in_use_bytes
-        is_mostly_free = status.db_in_use_bytes < self.fragmented_ratio * status.db_size_bytes
-        if is_mostly_free and reclaimable_bytes >= self.fragmented_min_bytes:
-            return True
-        if not quota or reclaimable_bytes < _RECLAIMABLE_QUOTA_SHARE * quota:
-            return False
-        return is_mostly_free or status.db_size_bytes >= self.quota_warning_ratio * quota
-
-    def with_overrides(self, overrides: Mapping[str, float]) -> Self:
-        """Return these with single values replaced. Raises ConfigError for an unknown name or a negative value."""
-        known = {field.name for field in fields(self)}
-        for name, value in overrides.items():
-            if name not in known:
-                raise ConfigError(
-                    f"unknown threshold {name!r}; the valid names are {', '.join(sorted(known))}",
-                    subject="health.thresholds",
-                    next_step="Use one of the names listed in `etcd-dr docs health-thresholds`.",
-                )
-            if not value >= 0:
-                raise ConfigError(
-                    f"{name} must not be negative, got {value:g}",
-                    subject="health.thresholds",
-                    next_step="Omit the threshold to use its default. See the Thresholds section of `etcd-dr docs "
-                    "health`.",
-                )
-        return replace(self, **{name: float(value) for name, value in overrides.items()})

@@ -22,7 +22,7 @@ from etcd_dr.domain.text import host_and_port
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.health.observation import CertificateRole
+    from etcd_dr.domain.members.observation import CertificateRole
 
 DrivenPlatform = Literal["static-pod", "systemd", "local", "pods"]
 """The platforms whose nodes a configuration can describe (`control_plane.platform`)."""
@@ -67,7 +67,7 @@ class Platform:
     has_machine_api: ClassVar[bool] = False
     """Nodes are driven over Talos' API, not over a shell. It does not tell etcd's cluster id."""
     distribution: ClassVar[str] = ""
-    """Whose releases bring etcd, as `domain/upgrades/releases.py` names them; empty: nodes run what was put there."""
+    """Whose releases bring etcd, as `domain/nodes/releases.py` names them; empty: nodes run what was put there."""
     takes_any_etcd: ClassVar[bool] = True
     """Whether another etcd can run than the one that the distribution's release brings."""
     compacts: ClassVar[bool] = True
@@ -175,7 +175,7 @@ class Platform:
         if self.takes_any_etcd:
             return ""
         from etcd_dr.domain.cluster import EtcdVersion  # noqa: PLC0415 - only for advice on upgrades
-        from etcd_dr.domain.upgrades.releases import that_bring  # noqa: PLC0415 - which knows the platforms
+        from etcd_dr.domain.nodes.bundled_etcd import that_bring  # noqa: PLC0415 - which knows the platforms
 
         etcd = EtcdVersion.parse(release.partition(" ")[0])
         found = that_bring(etcd, self.distribution) if etcd is not None else ""

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer
 
 Document = Mapping[str, Any]
 Values = Mapping[tuple[str, str], Mapping[str, str]]

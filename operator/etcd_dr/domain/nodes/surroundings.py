@@ -29,6 +29,7 @@ from datetime import datetime
 from ipaddress import ip_network
 from typing import Annotated
 
+from etcd_dr.domain.cluster_content import ClusterContent, KnownUsers, LoginResult
 from etcd_dr.domain.left_behind import (
     ClosedWebhook,
     KeptNode,
@@ -40,7 +41,6 @@ from etcd_dr.domain.left_behind import (
 )
 from etcd_dr.domain.nodes.keys import ENCRYPTS, NodeFiles
 from etcd_dr.domain.records import UNLESS_DEFAULT, StoredRecord
-from etcd_dr.domain.snapshots.content import ClusterContent, KnownUsers, LoginResult
 from etcd_dr.domain.text import for_count, moment, plain
 from etcd_dr.hints import ShellCommand, hint
 

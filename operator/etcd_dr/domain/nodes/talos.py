@@ -16,7 +16,7 @@ from enum import StrEnum
 from typing import Any
 
 from etcd_dr.domain.cluster import DEFAULT_QUOTA_BYTES, Alarm, Member, MemberStatus
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, ClockReading
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, ClockReading
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.text import host_and_port
 

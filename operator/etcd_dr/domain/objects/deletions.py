@@ -18,7 +18,7 @@ from datetime import datetime
 from functools import lru_cache
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.objects.keys import (
+from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
     ClusterKeys,
     KeyPlace,

@@ -19,8 +19,7 @@ from typing import NamedTuple
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.left_behind import MOST, ClosedWebhook, KeptNode, KubernetesLeft, address_of, is_name
-from etcd_dr.domain.objects.deletions import BY_THEMSELVES
-from etcd_dr.domain.objects.keys import (
+from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
     MARKS,
     USUAL_PREFIX,
@@ -30,11 +29,12 @@ from etcd_dr.domain.objects.keys import (
     likely_prefix,
     prefixes_among,
 )
+from etcd_dr.domain.objects.deletions import BY_THEMSELVES
 from etcd_dr.domain.objects.stored import STATUS, Body, Step, StoredObject, is_mark, read_object, sealed_object
 from etcd_dr.domain.objects.wanted import kind_names
 from etcd_dr.domain.packed import PackedRows
 from etcd_dr.domain.protobuf import Malformed, message_of
-from etcd_dr.domain.snapshots.usage import UsageTable
+from etcd_dr.domain.usage import UsageTable
 
 _MADE_AGAIN = BY_THEMSELVES | {
     *("nodes", "csinodes", "volumeattachments", "certificatesigningrequests", "csistoragecapacities"),

@@ -13,7 +13,6 @@ import re
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any
 
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.objects.rules import JOB_LABELS, SECRET_TYPE, TOKEN_TYPE, is_adopted
 from etcd_dr.domain.objects.stored import (
     ANNOTATIONS,
@@ -33,6 +32,7 @@ from etcd_dr.domain.objects.stored import (
     Step,
     StoredObject,
 )
+from etcd_dr.domain.timestamps import exact_time_document
 
 _OF_DELETION = ("foregroundDeletion", "orphan")
 TEMPLATE = Step(6, "template")

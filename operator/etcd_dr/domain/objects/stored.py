@@ -31,7 +31,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from etcd_dr.domain.objects.keys import ANY_PREFIX, ClusterKeys, KeyPlace, is_own_group
+from etcd_dr.domain.object_keys import ANY_PREFIX, ClusterKeys, KeyPlace, is_own_group
 from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, message_of, rewritten, signed
 
 SELF_DESCRIBED = b"\xd9\xd9\xf7"

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from etcd_dr.domain.objects.keys import KeyPlace, is_own_group
+from etcd_dr.domain.object_keys import KeyPlace, is_own_group
 from etcd_dr.domain.objects.stored import StoredObject
 
 _SHORT_NAMES = (

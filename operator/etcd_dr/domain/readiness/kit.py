@@ -16,15 +16,16 @@ from textwrap import indent
 
 from etcd_dr.domain.changes.recording import KnownChanges, judge_changes
 from etcd_dr.domain.cluster import LEFT_BY_34, EtcdVersion, restore_by_hand, restore_tool
-from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.nodes.distributions import K3S, Server
+from etcd_dr.domain.retention.policy import Stay
 from etcd_dr.domain.signatures import NAMESPACE, SIGNERS_NAME, Signer, principal
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.companions import ClosedSecrets
 from etcd_dr.domain.snapshots.judgement import Judgement
 from etcd_dr.domain.snapshots.keys import KeysAtHand, NeededKey, missing_for_the_next, needed_keys
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options, plugin_of
-from etcd_dr.domain.snapshots.retention import Stay
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, long_duration, moment
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, hint, hint_parts

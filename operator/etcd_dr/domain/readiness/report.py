@@ -25,14 +25,15 @@ from zoneinfo import ZoneInfo
 
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import RecordingTerms
-from etcd_dr.domain.documents import chosen_document, time_document
+from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.readiness.objectives import Objectives, RtoStatus
 from etcd_dr.domain.readiness.rpo_history import RpoHistory, Stretch
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.signatures import SIGNERS_NAME, fingerprint
 from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
 from etcd_dr.domain.text import count, for_count, long_duration
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.domain.watched.files import WatchLedger
 
 _NOTHING = timedelta(0)

@@ -35,8 +35,9 @@ from etcd_dr.domain.readiness.report import (
 )
 from etcd_dr.domain.readiness.rpo_history import Past, RestorePoint, point_of, rpo_history
 from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult, are_proving, newest_by_level
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _MOST_TEXT = 160
 _ID = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{12}")

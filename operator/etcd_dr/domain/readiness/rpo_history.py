@@ -22,8 +22,8 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
 
 from etcd_dr.domain.changes.recording import KnownChanges
-from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _NOTHING = timedelta(0)
 _EVER = datetime.min.replace(tzinfo=UTC)

@@ -19,8 +19,8 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from etcd_dr.domain.changes.recording import KnownChanges, RecordingTerms, judge_changes
-from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.health.report import Finding, Severity, Thresholds
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import Server
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
@@ -33,8 +33,8 @@ from etcd_dr.domain.readiness.objectives import (
     judge_rpo,
     judge_rto,
 )
-from etcd_dr.domain.recovery.estimates import Rates
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.retention.policy import RetentionPolicy, expected_stay
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.companions import closed_in
 from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
 from etcd_dr.domain.snapshots.judgement import (
@@ -50,9 +50,11 @@ from etcd_dr.domain.snapshots.judgement import (
 from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, missing_for_the_next, needed_keys
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, recipients_of
 from etcd_dr.domain.snapshots.proof import ProofLevel
-from etcd_dr.domain.snapshots.retention import RetentionPolicy, expected_stay
+from etcd_dr.domain.snapshots.restore_rates import Rates
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import TripwireTerms, fall_between_snapshots, open_trip, undo_step
 from etcd_dr.domain.text import count, hours
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.watched.files import WatchLedger
 from etcd_dr.domain.watched.judgement import judge_files
 from etcd_dr.errors import Failure

@@ -12,21 +12,12 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import EtcdVersion, Member, id_text, parse_id_text, quorum_size
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.documents import exact_time_document
-from etcd_dr.domain.health.cluster_view import ClusterView, alarm_kinds, refuses_us, same_place, waits_for_majority
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.membership import (
-    Misrecorded,
-    MisrecordedMember,
-    StoredMembers,
-    VoteWitness,
-    advise,
-    correct_members,
-)
-from etcd_dr.domain.health.observation import NOT_ASKED, CertificateRole, EndpointObservation
-from etcd_dr.domain.health.quorum import judge_quorum
+from etcd_dr.domain.health.membership import advise
+from etcd_dr.domain.members.cluster_view import ClusterView, alarm_kinds, refuses_us, same_place, waits_for_majority
+from etcd_dr.domain.members.observation import NOT_ASKED, CertificateRole, EndpointObservation
+from etcd_dr.domain.members.quorum import judge_quorum
 from etcd_dr.domain.nodes.etcd import COPY_HELD_OPEN
-from etcd_dr.domain.raised_revisions import highest_logged, written_by, written_in
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     Gathered,
@@ -47,7 +38,10 @@ from etcd_dr.domain.recovery.setbacks import (
 from etcd_dr.domain.recovery.source_choice import common_version
 from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.raised_revisions import highest_logged, written_by, written_in
+from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember, StoredMembers, VoteWitness, correct_members
 from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, count, is_ahead
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import AccessDenied, ConfigError, MemberNotAsked, TlsRefused, UsageError
 from etcd_dr.hints import ShellCommand, hint
 

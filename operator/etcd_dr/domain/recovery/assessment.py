@@ -20,8 +20,7 @@ from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.cluster import Member, id_text, quorum_size
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.membership import Misrecorded, MisrecordedMember
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, EndpointObservation, Observation
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation, Observation
 from etcd_dr.domain.nodes.distributions import Server
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.owners import Owner
@@ -29,9 +28,11 @@ from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.raised_revisions import Written, revisions_between
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.raised_revisions import Written, revisions_between
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from etcd_dr.domain.text import count
 from etcd_dr.hints import ShellCommand, hint
 

@@ -28,13 +28,13 @@ from datetime import datetime
 from itertools import combinations
 
 from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.health.cluster_view import ClusterView, alarm_kinds
-from etcd_dr.domain.health.quorum import judge_quorum
+from etcd_dr.domain.members.cluster_view import ClusterView, alarm_kinds
+from etcd_dr.domain.members.quorum import judge_quorum
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberHash, MemberVerdict
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 
 SMALL_BYTES = 256 << 20

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from etcd_dr.domain.cluster import parse_id_text
-from etcd_dr.domain.health.observation import by_clock
-from etcd_dr.domain.raised_revisions import revision_of
+from etcd_dr.domain.members.observation import by_clock
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 
 _IN_FLIGHT_ENTRIES = 10

@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
 from etcd_dr.domain.cluster import quorum_size
-from etcd_dr.domain.objects.keys import ANY_PREFIX
+from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.protobuf import varint
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Setback
 from etcd_dr.domain.recovery.estimates import duration_text
 from etcd_dr.domain.recovery.later_writes import LaterWrites
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import ahead_words, count, for_count, is_ahead, moment
 
 if TYPE_CHECKING:  # numpy comes with it, and every command that shows a recovery comes here

@@ -22,8 +22,6 @@ from datetime import timedelta
 from typing import Any
 
 from etcd_dr.domain.cluster import MemberStatus, id_text, quorum_size
-from etcd_dr.domain.documents import exact_time_document
-from etcd_dr.domain.health.cluster_view import ClusterView, listed_alarms, refuses_us, waits_for_majority
 from etcd_dr.domain.health.faults import Noted, has_only_its_log, is_full, noted, sought_in_vain
 from etcd_dr.domain.health.log_causes import (
     Cause,
@@ -36,17 +34,19 @@ from etcd_dr.domain.health.log_causes import (
     lines_since,
     read_log,
 )
-from etcd_dr.domain.health.observation import EndpointObservation, by_clock
+from etcd_dr.domain.members.cluster_view import ClusterView, listed_alarms, refuses_us, waits_for_majority
+from etcd_dr.domain.members.observation import EndpointObservation, by_clock
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.raised_revisions import Written, written_by, written_in
 from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, MemberVerdict, Statement
 from etcd_dr.domain.recovery.histories import Divergence
 from etcd_dr.domain.recovery.new_cluster import member_id
 from etcd_dr.domain.recovery.setbacks import own_snapshots
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
+from etcd_dr.domain.snapshots.raised_revisions import Written, written_by, written_in
 from etcd_dr.domain.text import count
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import AccessDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.new_cluster_options import Situation
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
 
 
 def sort_methods(candidates: Iterable[Candidate], case: Situation) -> tuple[Candidate, ...]:

@@ -23,14 +23,14 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import id_text, outgrows_default_quota
-from etcd_dr.domain.health.observation import Observation
 from etcd_dr.domain.health.report import quota_bytes
+from etcd_dr.domain.members.observation import Observation
+from etcd_dr.domain.nodes.disk_space import WAL_BYTES, built_bytes
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_TERMS, NOTHING_LOST, LogMoment, LostFiles, Terms
-from etcd_dr.domain.recovery.estimates import WAL_BYTES, built_bytes, megabytes
+from etcd_dr.domain.recovery.estimates import megabytes
 from etcd_dr.domain.recovery.histories import rivals
 from etcd_dr.domain.recovery.plan import (
     KUBELET_LOGIN,
@@ -44,6 +44,7 @@ from etcd_dr.domain.recovery.plan import (
     api_nodes,
 )
 from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.text import moment
 from etcd_dr.hints import ShellCommand, hint
 

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.nodes.disk_space import built_bytes
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.raised_revisions import revision_of, revisions_per_second
 from etcd_dr.domain.recovery import talos
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, NO_TERMS, Candidate, NodeEffect, PlanOptions, Terms, Way
-from etcd_dr.domain.recovery.estimates import Rates, built_bytes, short_of_room
+from etcd_dr.domain.recovery.estimates import short_of_room
 from etcd_dr.domain.recovery.histories import history_text, loss_of_going_back, rivals, with_rivals
 from etcd_dr.domain.recovery.later_writes import (
     LaterWrites,
@@ -50,8 +50,11 @@ from etcd_dr.domain.recovery.source_choice import (
     tool_terms,
     unread_reasons,
 )
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.raised_revisions import revision_of, revisions_per_second
+from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, moment
 from etcd_dr.hints import ShellCommand, hint
 

@@ -21,7 +21,6 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.distributions import FETCH_RAISED, K0S, Server
-from etcd_dr.domain.raised_revisions import bump_for
 from etcd_dr.domain.recovery import talos
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NOTHING_LOST, Candidate, LostFiles, PlanOptions, Way
@@ -38,6 +37,7 @@ from etcd_dr.domain.recovery.source_choice import snapshot_source, survivor_sour
 from etcd_dr.domain.recovery.start_and_repair import nothing, plan_start_or_repair, repairs, start
 from etcd_dr.domain.recovery.steps import FenceWriters, PutCompanions, ReplaceFiles, SetDataAside, StartEtcd, Step
 from etcd_dr.domain.recovery.volumes import Reservation, without_pods
+from etcd_dr.domain.snapshots.raised_revisions import bump_for
 from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.hints import ShellCommand, hint
 

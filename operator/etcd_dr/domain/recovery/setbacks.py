@@ -31,13 +31,11 @@ from datetime import UTC, datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment
 from etcd_dr.domain.cluster import id_text, quorum_size
-from etcd_dr.domain.documents import time_document
-from etcd_dr.domain.health.cluster_view import ClusterView
 from etcd_dr.domain.health.faults import has_only_its_log
-from etcd_dr.domain.health.quorum import judge_quorum
+from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.quorum import judge_quorum
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.raised_revisions import highest_logged, revision_of, written_by
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     Gathered,
@@ -48,8 +46,10 @@ from etcd_dr.domain.recovery.assessment import (
     Setback,
 )
 from etcd_dr.domain.recovery.problems import combine_problems
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN, lacks_its_data
+from etcd_dr.domain.snapshots.raised_revisions import highest_logged, revision_of, written_by
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.domain.watched.files import clusters_in
 from etcd_dr.hints import ShellCommand, hint
 

@@ -31,9 +31,7 @@ from datetime import datetime, timedelta
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Span
 from etcd_dr.domain.changes.choosing import MomentSelection, select_moment
 from etcd_dr.domain.cluster import EtcdVersion, choose_version, get_programs, id_text, parse_id_text, restore_tool
-from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.health.faults import has_only_its_log
-from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_TERMS, LogMoment, PlanOptions, Terms
 from etcd_dr.domain.recovery.losses import GivenUp
@@ -41,8 +39,9 @@ from etcd_dr.domain.recovery.new_cluster import NewMembers
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
@@ -52,8 +51,10 @@ from etcd_dr.domain.snapshots.selection import (
     passed_over,
     select,
 )
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import is_of_what_is_left
 from etcd_dr.domain.text import count, moment
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.domain.watched.files import clusters_in
 from etcd_dr.hints import ShellCommand, hint
 

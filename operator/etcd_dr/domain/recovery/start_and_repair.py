@@ -27,11 +27,11 @@ from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, Terms, Way
-from etcd_dr.domain.recovery.estimates import Rates
 from etcd_dr.domain.recovery.histories import history_text
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.plan import WHY_NO_PAUSE, StepList, api_nodes
 from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.domain.text import count, for_count
 from etcd_dr.hints import ShellCommand, hint
 

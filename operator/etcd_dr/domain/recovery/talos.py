@@ -19,11 +19,12 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.nodes.disk_space import WAL_BYTES, bytes_on_target, shortages
 from etcd_dr.domain.nodes.talos import EPHEMERAL
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, Statement
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, PlanOptions, Terms, Way
-from etcd_dr.domain.recovery.estimates import WAL_BYTES, Rates, bytes_on_target, megabytes, shortages
+from etcd_dr.domain.recovery.estimates import megabytes
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.new_cluster import (
     WHY_FIRST_SNAPSHOT,
@@ -51,6 +52,7 @@ from etcd_dr.domain.recovery.start_and_repair import (
     make_room_after_start,
     nothing,
 )
+from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.errors import NothingPossible
 from etcd_dr.hints import ShellCommand, hint
 

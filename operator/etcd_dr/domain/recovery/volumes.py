@@ -20,7 +20,6 @@ from datetime import datetime, timedelta
 from etcd_dr.domain.cluster import id_text, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSetReport
-from etcd_dr.domain.raised_revisions import revision_of, written_by
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, Terms, Way
@@ -31,6 +30,7 @@ from etcd_dr.domain.recovery.plan import StepList
 from etcd_dr.domain.recovery.setbacks import own_snapshots
 from etcd_dr.domain.recovery.start_and_repair import WHY_SAVED_FIRST, startable
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
+from etcd_dr.domain.snapshots.raised_revisions import revision_of, written_by
 from etcd_dr.domain.text import count, for_count, moment
 from etcd_dr.hints import ShellCommand, hint
 

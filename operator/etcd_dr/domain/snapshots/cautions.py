@@ -11,7 +11,7 @@ from etcd_dr.domain.snapshots.new_beginning import NewBeginning, find_new_beginn
 from etcd_dr.domain.text import count
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.catalogue import Snapshot
+    from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
 class CautionKind(StrEnum):

@@ -22,9 +22,9 @@ from typing import Literal
 from etcd_dr.domain.columns import Columns, packed, shape
 from etcd_dr.domain.records import Count, Digest, StoredRecord
 from etcd_dr.domain.signatures import Vouching
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.proof import Proof
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 BLOCK_ENTRIES = 256
 

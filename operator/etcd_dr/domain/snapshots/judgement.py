@@ -18,12 +18,13 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Self
 
-from etcd_dr.domain.health.report import Severity, Thresholds
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.new_beginning import open_beginning
 from etcd_dr.domain.snapshots.proof import Proof
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import (
     COMPARE_CLOCKS,
     ahead_words,
@@ -35,6 +36,7 @@ from etcd_dr.domain.text import (
     moment,
     time_since,
 )
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.hints import ShellCommand, hint, hint_commands
 
 CATCH_UP = timedelta(minutes=15)

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from etcd_dr.domain.snapshots.catalogue import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.manifest import recipients_of
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.text import count
 from etcd_dr.hints import ShellCommand, hint
 

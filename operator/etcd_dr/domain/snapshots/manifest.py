@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.records import NOTHING, UNLESS_DEFAULT, Checked, Count, Digest, StoredRecord
-from etcd_dr.domain.snapshots.usage import StoredUsage
+from etcd_dr.domain.usage import StoredUsage
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.health.membership import MisrecordedMember
+    from etcd_dr.domain.stored_membership import MisrecordedMember
 
 MAX_MANIFEST_BYTES = 1 << 20  # a manifest has a few KB; a larger object is not one, and is not read
 SAFETY_LABEL = "recovery.safety"
@@ -87,7 +87,7 @@ class DatabaseFacts(StoredRecord):
     def misrecorded_members(self) -> tuple[MisrecordedMember, ...]:
         """Those of a kind that is known here."""
         from etcd_dr.domain.cluster import parse_id_text  # noqa: PLC0415 - a list of snapshots knows no members
-        from etcd_dr.domain.health.membership import Misrecorded, MisrecordedMember  # noqa: PLC0415 - likewise
+        from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember  # noqa: PLC0415 - likewise
 
         kinds = {kind.value: kind for kind in Misrecorded}
         return tuple(

@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from etcd_dr.domain.raised_revisions import is_one_history, written_by
-from etcd_dr.domain.snapshots.content import Likeness
+from etcd_dr.domain.cluster_content import Likeness
 from etcd_dr.domain.snapshots.manifest import have_no_member_in_common
+from etcd_dr.domain.snapshots.raised_revisions import is_one_history, written_by
 from etcd_dr.domain.text import count
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.catalogue import Snapshot
+    from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 UNWRITTEN = 1
 """The revision of a cluster in which nothing was ever written."""

@@ -36,7 +36,8 @@ from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.text import is_ahead
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+    from etcd_dr.domain.snapshots.catalogue import Catalogue
+    from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _GAP_SAMPLE_SLOTS = 200
 _RETRY_FIRST = timedelta(minutes=1)

@@ -24,15 +24,21 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from os.path import commonprefix
 from types import MappingProxyType
-from typing import TYPE_CHECKING
 
-from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.layout import parse_time_text, time_text
-from etcd_dr.domain.raised_revisions import History, histories_with, revision_of, revisions_between, written_in
 from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, UnreadableEntry
+from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry
+from etcd_dr.domain.snapshots.raised_revisions import (
+    History,
+    histories_with,
+    revision_of,
+    revisions_between,
+    written_in,
+)
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, for_count, long_duration
 from etcd_dr.domain.text import moment as time_words
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import (
     EtcdDrError,
     ManifestInvalid,
@@ -45,9 +51,6 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.changes.change_log import Segment
 
 SHORTEST_PREFIX = 4
 _MOST_NAMED = 8
@@ -97,27 +100,6 @@ class Selection:
     snapshot: Snapshot
     is_exact: bool = True
     note: str = ""
-
-
-@dataclass(frozen=True)
-class Moment:
-    """The state of a cluster at a time or a revision: a snapshot, and the changes behind it up to there.
-
-    `revision` None: the last one that had come `at` that time, which the last segment knows. `unsure`: that time lies
-    between these two, in which the recording changed hands, or its clock was set. All revisions are there, and of those
-    only the order is known: none of them is taken.
-    """
-
-    snapshot: Snapshot
-    segments: tuple[Segment, ...]
-    at: datetime
-    revision: int | None = None
-    unsure: tuple[datetime, datetime] | None = None
-
-    @classmethod
-    def of(cls, snapshot: Snapshot) -> Moment:
-        """Return a snapshot as it is."""
-        return cls(snapshot, (), snapshot.taken_at, revision_of(snapshot))
 
 
 def parse_selector(text: str) -> Selector:
@@ -203,7 +185,7 @@ def _as_date_prints(text: str) -> AtTime | None:
 
     Unix seconds need the `@` that `date` wants, too: without it they may be a revision.
     """
-    from etcd_dr.domain.watched.names import MONTHS, ZONES, time_in_name  # noqa: PLC0415 - rare, and slow to compile
+    from etcd_dr.domain.backup_names import MONTHS, ZONES, time_in_name  # noqa: PLC0415 - rare, and slow to compile
 
     known = {*ZONES, "T", "AM", "PM", "MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN", *map(str.upper, MONTHS)}
     if not known.issuperset(re.findall(r"[^\W\d_]+", text.upper())) or re.fullmatch(r"1\d+", text):

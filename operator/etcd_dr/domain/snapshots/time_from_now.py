@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 
-from etcd_dr.domain.watched.names import GERMAN_MONTHS, MONTHS, ZONES
+from etcd_dr.domain.backup_names import GERMAN_MONTHS, MONTHS, ZONES
 
 _FLAGS = re.ASCII | re.IGNORECASE
 _PAST = re.compile(r"-?((?:\d+(?:\.\d+)?\s*[a-z]+\s*?)+)(?:\s+ago|ago)?", re.ASCII)

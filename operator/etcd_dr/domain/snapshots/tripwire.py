@@ -21,8 +21,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.raised_revisions import LEAST_BUMP, is_one_history
-from etcd_dr.domain.snapshots.catalogue import Catalogue, KeyFall, Pin, Snapshot, is_namespace
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.pin import KeyFall, Pin, is_namespace
+from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP, is_one_history
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import ShellCommand, hint
 
 PINNED_BY = "etcd-dr tripwire"

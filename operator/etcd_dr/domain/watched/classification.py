@@ -11,8 +11,8 @@ import re
 from collections.abc import Iterable
 from enum import IntEnum
 
+from etcd_dr.domain.backup_names import original_name, read_file_name, series_of
 from etcd_dr.domain.watched.file_kind import Content
-from etcd_dr.domain.watched.names import original_name, read_file_name, series_of
 
 _FLAGS = re.IGNORECASE | re.ASCII
 _ENVELOPE = r"\.(?:t?gz|t?zst|t?xz|t?bz2|zlib|lz4|7z|z|zip|tar|age|gpg|pgp|enc)"

@@ -23,6 +23,7 @@ from itertools import pairwise
 from os.path import commonprefix
 from typing import Literal
 
+from etcd_dr.domain.backup_names import DAY_AND_ZONE, clocks_of, clocks_of_days, read_file_name, series_of
 from etcd_dr.domain.records import NOTHING, StoredRecord
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import WatchedFile, member_marks
@@ -33,7 +34,6 @@ from etcd_dr.domain.watched.classification import (
     skip_reason,
 )
 from etcd_dr.domain.watched.file_kind import Content
-from etcd_dr.domain.watched.names import DAY_AND_ZONE, clocks_of, clocks_of_days, read_file_name, series_of
 from etcd_dr.errors import (
     DecryptionFailed,
     IdentityMissing,

@@ -13,11 +13,13 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import PurePosixPath
 
-from etcd_dr.domain.health.report import EvidenceValue, Finding, Severity, Thresholds, worst_severity
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, misdated
+from etcd_dr.domain.findings import EvidenceValue, Finding, Severity, worst_severity
+from etcd_dr.domain.snapshots.catalogue import Catalogue, misdated
 from etcd_dr.domain.snapshots.judgement import judge_age
 from etcd_dr.domain.snapshots.proof import Proof
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count, for_count, hours, plain
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.watched.files import BadFile, WatchLedger
 from etcd_dr.domain.watched.padding import PaddingWarning, check_padding
 from etcd_dr.hints import ShellCommand, hint

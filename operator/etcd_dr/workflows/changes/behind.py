@@ -17,9 +17,9 @@ from typing import TypeVar
 
 from etcd_dr.domain.changes.change_log import Moment, Segment, SegmentRecord
 from etcd_dr.domain.changes.payload import Change, Changes, cut
-from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.protobuf import Malformed
-from etcd_dr.domain.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import Decoder

@@ -34,10 +34,11 @@ from etcd_dr.boltdb.source import opened
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment
 from etcd_dr.domain.changes.payload import place_of
 from etcd_dr.domain.protobuf import encoded_field, signed
-from etcd_dr.domain.raised_revisions import is_one_history, revision_of
 from etcd_dr.domain.records import Digest
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.snapshots.raised_revisions import is_one_history, revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 from etcd_dr.errors import (
     DecryptionFailed,

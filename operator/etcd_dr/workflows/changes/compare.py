@@ -30,8 +30,8 @@ from typing import TYPE_CHECKING
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.protobuf import Malformed
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 if TYPE_CHECKING:  # numpy is loaded when the first change comes
     from etcd_dr.domain.changes.payload import Block

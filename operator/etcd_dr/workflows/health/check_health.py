@@ -16,11 +16,13 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from etcd_dr.domain.documents import chosen_document
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.findings.evaluation import report_on, wants_second_look
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import NOT_ASKED, Observation, PeerCertificate
-from etcd_dr.domain.health.report import Finding, HealthReport, Severity, Thresholds
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.health.report import HealthReport
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.observation import NOT_ASKED, Observation, PeerCertificate
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.ports.context import Clock, EventSink, Level, Pause
 from etcd_dr.workflows.health.observe_pods import PodsObserver
 

@@ -10,7 +10,7 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole
-from etcd_dr.domain.objects.keys import events_folder
+from etcd_dr.domain.object_keys import events_folder
 from etcd_dr.domain.snapshots.tripwire import KeyReading
 from etcd_dr.errors import AccessDenied, EtcdError
 from etcd_dr.ports.context import Clock

@@ -24,8 +24,8 @@ from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberList
-from etcd_dr.domain.health.cluster_view import ClusterView, ListedMember, is_loopback, same_place
-from etcd_dr.domain.health.observation import (
+from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember, is_loopback, same_place
+from etcd_dr.domain.members.observation import (
     NOT_ASKED,
     Answer,
     Certificate,

@@ -115,7 +115,7 @@ def observe_members(
 def _ask(endpoint: str, member: EtcdMember, *, deadline: float) -> _Answer:
     """Return what a member says. Raises EtcdError.
 
-    A denied read proves that there is a quorum (domain/health/quorum.py), and is the answer all the same: a user who
+    A denied read proves that there is a quorum (domain/members/quorum.py), and is the answer all the same: a user who
     may not read a key may not take a snapshot or ask for HashKV, which need the role root (etcd:
     api/v3rpc/maintenance.go, isPermitted).
     """

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiUnreachable, EtcdDrError, Failure
 from etcd_dr.ports.context import Clock

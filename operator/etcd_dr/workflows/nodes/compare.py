@@ -30,8 +30,8 @@ from etcd_dr.domain.nodes.surroundings import (
     compare_node_files,
     lacking_keys,
 )
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, has_usual_name, is_key_file, parse_name
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, Node, SeenNode

@@ -22,17 +22,18 @@ from threading import Event
 from typing import Any
 
 from etcd_dr.config.connections import NodeSection
-from etcd_dr.domain.health.cluster_view import listed_alarms, place_of
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, wants_second_look, with_round
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, KubernetesStatus, Observation
-from etcd_dr.domain.health.report import Thresholds
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.cluster_view import listed_alarms, place_of
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, KubernetesStatus, Observation
 from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
 from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     AccessDenied,
     Cancelled,

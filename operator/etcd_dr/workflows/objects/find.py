@@ -18,17 +18,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Self, TypeVar
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.objects.deletions import (
-    DEFINITIONS,
-    NOISE,
-    ObjectDeletion,
-    RevisionTimes,
-    holders_among,
-    recent_deletions,
-    revision_times,
-    taken_along_by,
-)
-from etcd_dr.domain.objects.keys import (
+from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
     MARKS,
     SYSTEM_NAMESPACE,
@@ -40,6 +30,16 @@ from etcd_dr.domain.objects.keys import (
     normal_prefix,
     possible_prefixes,
     prefixes_among,
+)
+from etcd_dr.domain.objects.deletions import (
+    DEFINITIONS,
+    NOISE,
+    ObjectDeletion,
+    RevisionTimes,
+    holders_among,
+    recent_deletions,
+    revision_times,
+    taken_along_by,
 )
 from etcd_dr.domain.objects.stored import Identity, StoredObject, is_mark, read_object
 from etcd_dr.domain.objects.wanted import Wanted

@@ -27,13 +27,14 @@ from etcd_dr.domain.changes.change_log import HIGHEST_REVISION, ChangeLog, Momen
 from etcd_dr.domain.changes.choosing import need_history
 from etcd_dr.domain.changes.payload import Change, cut
 from etcd_dr.domain.database import KeyVersion, key_of
+from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.objects.deletions import BY_THEMSELVES, NOISE, ObjectDeletion, recent_deletions
-from etcd_dr.domain.objects.keys import ANY_PREFIX
 from etcd_dr.domain.objects.stored import may_be_going, read_object
 from etcd_dr.domain.protobuf import Malformed
-from etcd_dr.domain.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.selection import AtRevision
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 from etcd_dr.domain.text import moment as moment_words
 from etcd_dr.errors import EtcdError, SnapshotDamaged

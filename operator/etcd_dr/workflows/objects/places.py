@@ -35,7 +35,7 @@ from etcd_dr.workflows.objects.find import (
 if TYPE_CHECKING:
     from etcd_dr.domain.objects.deletions import ObjectDeletion
     from etcd_dr.domain.objects.wanted import Wanted
-    from etcd_dr.domain.snapshots.catalogue import Snapshot
+    from etcd_dr.domain.snapshots.snapshot import Snapshot
     from etcd_dr.ports.context import Context
     from etcd_dr.ports.etcd import DatabaseHistory, HistoryConnector, KeyHistory
     from etcd_dr.workflows import Toolset

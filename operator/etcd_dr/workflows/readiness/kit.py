@@ -49,12 +49,13 @@ from etcd_dr.domain.readiness.kit import (
     warned,
 )
 from etcd_dr.domain.readiness.verdict import ReadinessTerms
+from etcd_dr.domain.retention.policy import RetentionPolicy, Stay, expected_stay
 from etcd_dr.domain.signatures import SIGNERS_NAME
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.companions import closed_in
 from etcd_dr.domain.snapshots.judgement import judge_age, judge_drills, judge_newest
 from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, NeededKey
-from etcd_dr.domain.snapshots.retention import RetentionPolicy, Stay, expected_stay
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint

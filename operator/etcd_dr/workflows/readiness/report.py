@@ -19,9 +19,10 @@ from typing import TypeVar
 from etcd_dr.domain.layout import time_text
 from etcd_dr.domain.readiness.report import PURPOSE, Month, MonthFacts
 from etcd_dr.domain.readiness.report_rules import was_proven
-from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine, Snapshot, UnreadableEntry
+from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import UNTOLD
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import FileExists, ManifestInvalid, ObjectMissing
 from etcd_dr.ports.machine import FileSink, whole_file
 from etcd_dr.ports.object_store import Signatures, StoreEntry

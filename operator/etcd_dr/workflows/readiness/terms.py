@@ -11,14 +11,14 @@ from datetime import datetime, timedelta
 
 from etcd_dr.config import Target
 from etcd_dr.domain.changes.recording import KnownChanges, RecordingTerms, known_changes
-from etcd_dr.domain.health.report import Thresholds
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, Outlook, judge_objectives
 from etcd_dr.domain.readiness.report import MonthFacts, ReportTerms
 from etcd_dr.domain.readiness.verdict import ReadinessTerms
+from etcd_dr.domain.retention.lifecycle import LifecycleProblem
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalogue import Catalogue, ClusterMarker
-from etcd_dr.domain.snapshots.lifecycle import LifecycleProblem
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
 from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.watched.files import WatchLedger, learned_interval
 from etcd_dr.errors import Failure, StoreError
 from etcd_dr.workflows.archive import Archive

@@ -28,14 +28,13 @@ from etcd_dr.domain.changes.choosing import MomentSelection
 from etcd_dr.domain.changes.payload import Change, PayloadWriter, cut
 from etcd_dr.domain.cluster import EtcdVersion, parse_id_text
 from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.health.cluster_view import ClusterView
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, Observation
-from etcd_dr.domain.health.quorum import may_be_electing
 from etcd_dr.domain.layout import ClusterLayout, time_text
+from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Observation
+from etcd_dr.domain.members.quorum import may_be_electing
 from etcd_dr.domain.nodes.distributions import Server
 from etcd_dr.domain.nodes.owners import to_pause, to_wake
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.raised_revisions import LEAST_BUMP, revision_of
 from etcd_dr.domain.records import Digest
 from etcd_dr.domain.recovery.assessing import assess
 from etcd_dr.domain.recovery.assessment import Assessment, Gathered, MemberHash, MemberVerdict, NodeLook, Statement
@@ -62,7 +61,9 @@ from etcd_dr.domain.recovery.source_choice import (
     restored_at,
     usual_pause,
 )
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP, revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.domain.text import moment
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, RevisionUnavailable

@@ -10,17 +10,17 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.nodes.disk_space import built_bytes
 from etcd_dr.domain.readiness.kit import KitCheck, failed, left_out, passed, warned
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.recovery.estimates import built_bytes
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_target, local_bytes_needed
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import ago, count, size
 from etcd_dr.errors import EtcdDrError, StoreError
 from etcd_dr.hints import ShellCommand, hint

@@ -30,19 +30,19 @@ from etcd_dr.boltdb.examination import bumped_hash_kv
 from etcd_dr.boltdb.source import TRAILER_BYTES
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment
 from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.cluster_content import LoginResult, known_users
 from etcd_dr.domain.database import DATABASE, DatabaseStatus, Examination, HashKv
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.surroundings import closed_door, other_users
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
-from etcd_dr.domain.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.records import Digest, parse_record
 from etcd_dr.domain.recovery.candidate import LogMoment
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, Preflight, TalosPreflight
-from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.content import LoginResult, known_users
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
+from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import moment
 from etcd_dr.domain.write_ahead_log import HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (

@@ -15,9 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.documents import exact_time_document
-from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import (
     MAX_LOCK_BYTES,
@@ -31,6 +30,7 @@ from etcd_dr.domain.recovery.journal import (
 from etcd_dr.domain.recovery.status import RecoveryStatus, WatchedRecovery, WatchedState
 from etcd_dr.domain.snapshots.catalogue import RecoveredSnapshot
 from etcd_dr.domain.text import time_since
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import (
     EtcdDrError,
     Failure,

@@ -25,7 +25,8 @@ from typing import Any
 from etcd_dr import boltdb
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import DATABASE
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.nodes.disk_space import shortages
 from etcd_dr.domain.nodes.etcd import refuse_forced
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import (
@@ -39,7 +40,6 @@ from etcd_dr.domain.nodes.talos import (
 )
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import Way
-from etcd_dr.domain.recovery.estimates import shortages
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.talos import (
     IN_CONTAINER,

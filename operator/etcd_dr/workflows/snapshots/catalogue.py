@@ -34,12 +34,12 @@ from etcd_dr.domain.snapshots.catalogue import (
     Catalogue,
     RecoveredSnapshot,
     RemovedSnapshot,
-    Snapshot,
     VanishedSnapshot,
     expired,
     oldest_first,
 )
 from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import (
     ManifestInvalid,

@@ -4,7 +4,7 @@
   prefix of another cluster is refused: two clusters in one place would prune each other's snapshots.
 - An id says little: a cluster that was restored by hand has a new one, or one that many clusters have, and Talos' goes
   with each rotation of its authority. So what a member sent is compared with the stored snapshots
-  (domain/snapshots/content.py) before it becomes one of them, and under an unknown id before anything of it is stored.
+  (domain/cluster_content.py) before it becomes one of them, and under an unknown id before anything of it is stored.
 - The id of the same cluster is added to the marker; the old ids stay, so that its older snapshots remain its own. Where
   the content says nothing, a known id goes on, and an unknown one asks a person.
 """
@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING
 
 from etcd_dr import boltdb
 from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker, Snapshot
-from etcd_dr.domain.snapshots.content import EMPTY, ClusterContent, Likeness, RecordsAt
+from etcd_dr.domain.cluster_content import EMPTY, ClusterContent, Likeness, RecordsAt
+from etcd_dr.domain.snapshots.catalogue import ClusterMarker
 from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows import Toolset

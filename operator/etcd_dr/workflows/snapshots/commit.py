@@ -18,11 +18,9 @@ from dataclasses import asdict
 
 from etcd_dr.domain.cluster import Member, id_text
 from etcd_dr.domain.database import DatabaseStatus
-from etcd_dr.domain.health.membership import MisrecordedMember
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import as_json
 from etcd_dr.domain.signatures import UNSIGNED
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import (
     DatabaseFacts,
     Manifest,
@@ -32,7 +30,9 @@ from etcd_dr.domain.snapshots.manifest import (
     TopologyMember,
 )
 from etcd_dr.domain.snapshots.proof import Proof, ProofName, ProofResult
-from etcd_dr.domain.snapshots.usage import StoredUsage
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.stored_membership import MisrecordedMember
+from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Busy, Cancelled, StoreError, StoreFull
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.archive import Archive, name_snapshot, unnamed_snapshots

@@ -37,7 +37,6 @@ from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.health.log_causes import log_end
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.recovery.source_choice import server_version
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.proof import (
     DrillCheck,
@@ -51,6 +50,7 @@ from etcd_dr.domain.snapshots.proof import (
     room_needed_bytes,
     verdict,
 )
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import one_line
 from etcd_dr.errors import EtcdError, MemberUnreachable, ObjectMissing, RevisionUnavailable, SnapshotDamaged, StoreError
 from etcd_dr.ports.context import Phase

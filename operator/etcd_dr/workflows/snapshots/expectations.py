@@ -19,14 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from etcd_dr import boltdb
-from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.left_behind import KubernetesLeft
-from etcd_dr.domain.nodes.surroundings import Expectations
-from etcd_dr.domain.objects.inventory import WORDS, find_left
-from etcd_dr.domain.objects.keys import SYSTEM_NAMESPACE, is_event
-from etcd_dr.domain.objects.stored import read_object
-from etcd_dr.domain.snapshots.companions import SEALED, CompanionFile, CompanionLimits, is_key_file, names_in_use
-from etcd_dr.domain.snapshots.content import (
+from etcd_dr.domain.cluster_content import (
     MOST_RECORDS,
     ClusterContent,
     KnownUsers,
@@ -35,6 +28,13 @@ from etcd_dr.domain.snapshots.content import (
     known_users,
     read_user,
 )
+from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.left_behind import KubernetesLeft
+from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.object_keys import SYSTEM_NAMESPACE, is_event
+from etcd_dr.domain.objects.inventory import WORDS, find_left
+from etcd_dr.domain.objects.stored import read_object
+from etcd_dr.domain.snapshots.companions import SEALED, CompanionFile, CompanionLimits, is_key_file, names_in_use
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError
 from etcd_dr.ports.context import Context

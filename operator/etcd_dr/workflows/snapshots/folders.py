@@ -29,15 +29,11 @@ from etcd_dr.domain.layout import (
     VOUCHED_NAME,
     SnapshotId,
 )
-from etcd_dr.domain.snapshots.catalogue import (
-    DataPresence,
-    Pin,
-    Snapshot,
-    UncommittedEntry,
-    UnreadableEntry,
-)
+from etcd_dr.domain.snapshots.catalogue import UncommittedEntry, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName, ProofResult
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.text import believed
 from etcd_dr.errors import (
     ManifestInvalid,

@@ -24,9 +24,9 @@ from functools import cache
 from etcd_dr.domain.layout import DATA_NAME, PIN_NAME
 from etcd_dr.domain.records import Record, canonical_json
 from etcd_dr.domain.signatures import NOT_ASKED, Vouching
-from etcd_dr.domain.snapshots.catalogue import DataPresence
 from etcd_dr.domain.snapshots.index import BLOCK_ENTRIES, CatalogueIndex, IndexBlock, IndexEntry, IndexHead
 from etcd_dr.domain.snapshots.proof import Proof
+from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive, ReadRecord, RecordCache, RecordReader

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
 from etcd_dr.config.cluster import ChangesSection
-from etcd_dr.domain.snapshots.lifecycle import (
+from etcd_dr.domain.retention.lifecycle import (
     UNKNOWN,
     LifecycleAction,
     LifecycleProblem,
@@ -17,7 +17,7 @@ from etcd_dr.domain.snapshots.lifecycle import (
     retained_changes,
     retained_snapshots,
 )
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import StoreDenied, StoreError
 from etcd_dr.ports.object_store import BucketStore
 from etcd_dr.workflows.archive import Archive

@@ -30,10 +30,12 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import chain
 
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue, PastProof, Pin, RemovalLine, RemovedSnapshot, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue, PastProof, RemovalLine, RemovedSnapshot
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
+from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import (
     EtcdDrError,
     ManifestInvalid,

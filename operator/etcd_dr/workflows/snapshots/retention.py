@@ -26,17 +26,18 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.retention import KeptLog, SegmentRemoval, removable_segments
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
-from etcd_dr.domain.snapshots.retention import (
+from etcd_dr.domain.retention.policy import (
     ReasonCode,
     RetentionDecision,
     RetentionPlan,
     RetentionPolicy,
     decide_retention,
 )
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import EtcdDrError, ObjectLocked, SnapshotDamaged, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import UnfinishedUpload

@@ -22,9 +22,10 @@ from dataclasses import dataclass, field
 from etcd_dr.domain.layout import MANIFEST_NAME, PROOFS_FOLDER, SnapshotId
 from etcd_dr.domain.records import Digest
 from etcd_dr.domain.signatures import NOT_ASKED, Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import Attestation, Catalogue, RemovedSnapshot, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Attestation, Catalogue, RemovedSnapshot
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import Signatures, no_signing_key
 from etcd_dr.workflows import Toolset

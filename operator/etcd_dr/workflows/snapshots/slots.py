@@ -22,7 +22,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.records import canonical_json, parse_record
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.schedule import (
@@ -34,6 +33,7 @@ from etcd_dr.domain.snapshots.schedule import (
     claim_name,
     claim_number,
 )
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import Busy, ManifestInvalid, ObjectExists, ObjectMissing, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.operator import Term

@@ -24,17 +24,18 @@ from pathlib import Path
 
 from etcd_dr import __version__
 from etcd_dr.domain.cluster import EtcdVersion, MemberList, id_text
-from etcd_dr.domain.health.membership import MisrecordedMember, advise, correct_members
+from etcd_dr.domain.health.membership import advise
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.signatures import sign_it_elsewhere
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.companions import closed_secrets
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
-from etcd_dr.domain.snapshots.usage import UsageTable
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.stored_membership import MisrecordedMember, correct_members
+from etcd_dr.domain.usage import UsageTable
 from etcd_dr.errors import (
     AccessDenied,
     Busy,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
+from etcd_dr.domain.retention.undelete import UndeletePlan, plan_undelete
 from etcd_dr.domain.snapshots.hidden import HiddenObject
-from etcd_dr.domain.snapshots.undelete import UndeletePlan, plan_undelete
 from etcd_dr.domain.text import count
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import BucketStore

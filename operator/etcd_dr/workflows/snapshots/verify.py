@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.cluster import parse_id_text
 from etcd_dr.domain.database import DatabaseStatus
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import (
     DecryptionFailed,
     EtcdDrError,

@@ -18,6 +18,7 @@ from datetime import timedelta
 from typing import Protocol
 
 from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.defragmentation import Defragmentation, UpkeepRecord
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.text import ago
 from etcd_dr.domain.upkeep.alarm import SpaceAlarm
@@ -33,7 +34,6 @@ from etcd_dr.domain.upkeep.plan import (
     short_liveness_probe,
     snapshot_under_way,
 )
-from etcd_dr.domain.upkeep.record import Defragmentation, UpkeepRecord
 from etcd_dr.errors import EtcdError, MemberTimeout, StoreDenied, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause

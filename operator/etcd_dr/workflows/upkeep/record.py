@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from etcd_dr.domain.defragmentation import UpkeepRecord
 from etcd_dr.domain.records import canonical_json, parse_record
-from etcd_dr.domain.upkeep.record import UpkeepRecord
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, ObjectMissing, StoreError
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.archive import Archive

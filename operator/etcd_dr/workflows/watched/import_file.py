@@ -34,20 +34,21 @@ from itertools import islice
 from pathlib import Path
 
 from etcd_dr import __version__, boltdb
+from etcd_dr.domain.backup_names import EARLIEST
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.protobuf import Malformed, message_of
 from etcd_dr.domain.records import Digest
 from etcd_dr.domain.signatures import sign_it_elsewhere
-from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Catalogue
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
 from etcd_dr.domain.text import moment
 from etcd_dr.domain.watched.file_kind import FileFormat
 from etcd_dr.domain.watched.imported_time import ImportedTime, TimeClues, check_taken_at, imported_time
-from etcd_dr.domain.watched.names import EARLIEST
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, TimeUnknown, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry

@@ -31,9 +31,10 @@ from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import Digest
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, expired
+from etcd_dr.domain.snapshots.catalogue import Catalogue, expired
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.watched.classification import BackupClassifier, NameMatch, match_name
 from etcd_dr.domain.watched.file_kind import Content
 from etcd_dr.domain.watched.files import (

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import IO
 
 from etcd_dr import boltdb
+from etcd_dr.domain.backup_names import EARLIEST, NameFacts, read_file_name
 from etcd_dr.domain.database import Damage
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
 from etcd_dr.domain.text import count
@@ -38,7 +39,6 @@ from etcd_dr.domain.watched.file_kind import (
     InspectedFile,
     recognise,
 )
-from etcd_dr.domain.watched.names import EARLIEST, NameFacts, read_file_name
 from etcd_dr.domain.watched.padding import check_padding
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint

@@ -20,7 +20,7 @@ from etcd_dr.adapters.connections import (
 )
 from etcd_dr.adapters.etcd.client import ConfiguredLogin
 from etcd_dr.adapters.local_cluster import TlsFiles
-from etcd_dr.domain.snapshots.content import HASH_BYTES
+from etcd_dr.domain.cluster_content import HASH_BYTES
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint_commands
 from fakes.etcd_section import authority_in, etcd_section

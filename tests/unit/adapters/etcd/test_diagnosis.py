@@ -23,7 +23,7 @@ from etcd_dr.adapters.etcd.failures import explain_connection
 from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.this_server import _is_here
-from etcd_dr.domain.health.observation import CertificateRole
+from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.errors import Failure, MemberTimeout, MemberUnreachable, TlsRefused
 from fakes.clock import FakeClock
 from fakes.etcd_section import authority_in, connected, etcd_section

@@ -14,7 +14,7 @@ from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer
 from etcd_dr.adapters.kubernetes.objects import READ_SECONDS, WRITE_SECONDS, KubernetesObjects
 from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
 from etcd_dr.domain.objects.resources import Resource
-from etcd_dr.domain.requests import RequestKind
+from etcd_dr.domain.operator.requests import RequestKind
 from etcd_dr.errors import ApiSlow, Cancelled, ResourceMissing
 from fakes.clock import MORNING
 from rows import rows

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from etcd_dr.adapters.kubernetes.requests import compose_request, compose_status, parse, record_name
-from etcd_dr.domain.requests import Condition, RequestKind, RequestOrder, RequestPhase, RequestStatus
+from etcd_dr.domain.operator.requests import Condition, RequestKind, RequestOrder, RequestPhase, RequestStatus
 from fakes.clock import MORNING
 
 

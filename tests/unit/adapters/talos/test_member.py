@@ -11,7 +11,7 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.talos.members import TalosMember, TalosNodes
 from etcd_dr.config.connections import TalosSection
-from etcd_dr.domain.health.observation import HttpProbe, MemberMetrics
+from etcd_dr.domain.members.observation import HttpProbe, MemberMetrics
 from etcd_dr.domain.nodes.talos import ETCD_SPEC
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable
 from fakes.loopback import closed_port

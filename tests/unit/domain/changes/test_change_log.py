@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Segment, SegmentName
 from etcd_dr.domain.changes.choosing import MomentSelection, select_moment
-from etcd_dr.domain.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Latest, parse_moment
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import RevisionAmbiguous, UsageError
 from fakes.catalogue import catalogue_of, snapshot, trusting_catalogue
 from fakes.change_log import compared

@@ -20,7 +20,7 @@ from etcd_dr.domain.changes.recording import (
     judge_changes,
     known_changes,
 )
-from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.objectives import (
     Objectives,
     ObjectiveStatus,
@@ -30,9 +30,9 @@ from etcd_dr.domain.readiness.objectives import (
     judge_rpo,
 )
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.manifest import LateTime
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 from fakes.catalogue import catalogue_of, moment, snapshot
 from fakes.change_log import RECORDS, changes_known, compared, segment

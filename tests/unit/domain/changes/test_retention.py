@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Segment, SegmentName
 from etcd_dr.domain.changes.retention import KeptLog, covered_segments, removable_segments
-from etcd_dr.domain.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.retention import ReasonCode, RetentionPlan, RetentionPolicy, decide_retention
+from etcd_dr.domain.retention.policy import ReasonCode, RetentionPlan, RetentionPolicy, decide_retention
+from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import State, catalogue_of, moment, snapshot
 from fakes.change_log import compared
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.health.cluster_view import ClusterView, same_place
-from etcd_dr.domain.health.observation import Answer, EndpointObservation, MemberMetrics
 from etcd_dr.domain.health.report import member_rows
+from etcd_dr.domain.members.cluster_view import ClusterView, same_place
+from etcd_dr.domain.members.observation import Answer, EndpointObservation, MemberMetrics
 from fakes.health_round import observed
 from fakes.observations import CLUSTER_ID, REFUSED, all_list, endpoint_of, healthy, member_id, row
 from rows import rows

@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 
 from etcd_dr.domain.cluster import EtcdVersion, Member
-from etcd_dr.domain.health.membership import RaftMembers, StoredMembers, advise, raft_members_in_log
+from etcd_dr.domain.health.membership import advise
+from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers, raft_members_in_log
 from rows import rows
 
 M1, M2, M3 = (Member(number, f"m{number}", (f"http://m{number}:2380",), ()) for number in (1, 2, 3))

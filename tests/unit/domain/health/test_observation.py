@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.health.observation import ClockReading, Histogram, certainly_apart, increase
+from etcd_dr.domain.members.observation import ClockReading, Histogram, certainly_apart, increase
 
 INF = float("inf")
 

@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.cluster import quorum_size
-from etcd_dr.domain.health.cluster_view import ClusterView
-from etcd_dr.domain.health.membership import Misrecorded, MisrecordedMember
-from etcd_dr.domain.health.observation import NOT_ASKED
-from etcd_dr.domain.health.quorum import Ballot, Quorum, QuorumVerdict, decide, judge_quorum, may_be_electing
+from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.observation import NOT_ASKED
+from etcd_dr.domain.members.quorum import Ballot, Quorum, QuorumVerdict, decide, judge_quorum, may_be_electing
+from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from fakes.health_round import observed
 from fakes.observations import all_bent, healthy, member_id
 from rows import rows

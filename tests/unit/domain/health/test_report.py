@@ -8,7 +8,9 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.health.report import Finding, MemberRole, Severity, Thresholds, health_document
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.report import MemberRole, health_document
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import ConfigError
 from fakes.clock import MORNING
 from fakes.health_report import health_report

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.objects.keys import (
+from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
     ClusterKeys,
     KeyPlace,

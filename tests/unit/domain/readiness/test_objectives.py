@@ -19,8 +19,8 @@ from etcd_dr.domain.readiness.objectives import (
     judge_rpo,
     judge_rto,
 )
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult, drill_record
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import exceeding_duration, long_duration
 from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
 from rows import rows

@@ -16,17 +16,11 @@ import pytest
 from etcd_dr.domain.readiness.objectives import Objectives
 from etcd_dr.domain.readiness.report import Answer, Month, MonthFacts, MonthlyReport, OddSnapshot, ReportTerms
 from etcd_dr.domain.readiness.report_rules import judge_month
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.signatures import UNSIGNED, Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import (
-    Catalogue,
-    PastProof,
-    RemovalLine,
-    RemovedSnapshot,
-    Snapshot,
-    VanishedSnapshot,
-)
+from etcd_dr.domain.snapshots.catalogue import Catalogue, PastProof, RemovalLine, RemovedSnapshot, VanishedSnapshot
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import catalogue_of, moment, signed, snapshot
 from fakes.change_log import compared
 from fakes.objectives import drilled

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.readiness.objectives import Objectives, judge_objectives
 from etcd_dr.domain.readiness.rpo_history import Past, RestorePoint, RpoHistory, point_of, rpo_history
-from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.retention import RetentionPolicy, decide_retention
+from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import catalogue_of, moment, snapshot
 from rows import rows
 

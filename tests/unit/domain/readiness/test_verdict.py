@@ -14,7 +14,7 @@ import pytest
 from etcd_dr.config import parse_config
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.domain.documents import judgement_document
-from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import K3S, Server
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Expectations
@@ -27,7 +27,6 @@ from etcd_dr.domain.readiness.verdict import (
     judge_readiness,
 )
 from etcd_dr.domain.records import Digest
-from etcd_dr.domain.snapshots.catalogue import DataPresence, KeyFall, Pin, Snapshot
 from etcd_dr.domain.snapshots.keys import KeysAtHand
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
@@ -36,7 +35,9 @@ from etcd_dr.domain.snapshots.manifest import (
     StageFacts,
     TopologyMember,
 )
+from etcd_dr.domain.snapshots.pin import KeyFall, Pin
 from etcd_dr.domain.snapshots.proof import DrillRecord, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.tripwire import PINNED_BY, TripwireTerms
 from etcd_dr.errors import Failure
 from etcd_dr.workflows.readiness.terms import drill_max_age, readiness_terms

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.recovery.estimates import Rates, duration_text
+from etcd_dr.domain.recovery.estimates import duration_text
+from etcd_dr.domain.snapshots.restore_rates import Rates
 from fakes.catalogue import snapshot
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from etcd_dr.domain.cluster import Member, id_text
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.health.cluster_view import ClusterView
-from etcd_dr.domain.health.observation import Answer, Observation
+from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessing import MemberTable, list_members
@@ -22,8 +22,8 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     judge_voters,
 )
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import TopologyMember
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.clock import MORNING

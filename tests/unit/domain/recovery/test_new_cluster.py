@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.health.observation import Answer, Observation
+from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.recovery.assessing import assess
 from etcd_dr.domain.recovery.assessment import Gathered
 from etcd_dr.domain.recovery.candidate import LogMoment

@@ -7,7 +7,9 @@ from typing import Any
 
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.source_choice import choose_snapshot
-from etcd_dr.domain.snapshots.catalogue import Catalogue, KeyFall, Pin, Snapshot, VanishedSnapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue, VanishedSnapshot
+from etcd_dr.domain.snapshots.pin import KeyFall, Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import PINNED_BY
 from fakes.catalogue import catalogue_of, following, moment, signed, snapshot, trusting_catalogue
 

@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, Observation
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Observation
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import MountUse, ServiceReport, TalosReport, TalosVersion

@@ -9,11 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, ClusterMarker, Snapshot, misdated, oldest_first
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, ClusterMarker, misdated, oldest_first
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofName, ProofResult, newest_by_level
 from etcd_dr.domain.snapshots.schedule import choose_for_reverification
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import catalogue_of, snapshot, with_proof
 from fakes.shorthand import at, changed, written
 from rows import rows

@@ -1,8 +1,8 @@
 """Snapshots that are intact but are probably not the ones to restore."""
 
+from etcd_dr.domain.operator.requests import snapshot_answer
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.source_choice import choose_snapshot
-from etcd_dr.domain.requests import snapshot_answer
 from etcd_dr.domain.snapshots.cautions import CautionKind
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.selection import AtTime

@@ -8,7 +8,6 @@ from datetime import timedelta
 from typing import Any
 
 from etcd_dr.domain.records import Digest
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.judgement import changes_in
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
@@ -17,6 +16,7 @@ from etcd_dr.domain.snapshots.manifest import (
     StageFacts,
     TopologyMember,
 )
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import snapshot
 from fakes.clock import MORNING
 from rows import rows

@@ -10,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.readiness.verdict import ReadinessFacts, Recoverable, judge_readiness
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,
@@ -26,6 +25,7 @@ from etcd_dr.domain.snapshots.companions import (
     unpack,
 )
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged
 from fakes.catalogue import catalogue_of, moment, snapshot
 from fakes.shorthand import changed, companions

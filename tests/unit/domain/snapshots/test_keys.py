@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from etcd_dr.domain.snapshots.catalogue import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.keys import KeysAtHand, derive_recipients, needed_keys
 from etcd_dr.domain.snapshots.manifest import StageFacts
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from fakes.catalogue import snapshot
 from fakes.shorthand import changed, companions
 from rows import rows

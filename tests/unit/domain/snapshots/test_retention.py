@@ -18,16 +18,17 @@ from hypothesis import strategies as st
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
 from etcd_dr.domain.changes.retention import KeptLog
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.signatures import UNSIGNED
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, UnreadableEntry
-from etcd_dr.domain.snapshots.proof import ProofLevel
-from etcd_dr.domain.snapshots.retention import (
+from etcd_dr.domain.retention.policy import (
     RetentionDecision,
     RetentionPlan,
     RetentionPolicy,
     decide_retention,
     expected_stay,
 )
+from etcd_dr.domain.signatures import UNSIGNED
+from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry
+from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import MOST_SKEW
 from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
 from fakes.shorthand import at, changed, companions, written

@@ -14,7 +14,8 @@ import pytest
 
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.records import as_json, canonical_json, parse_record
-from etcd_dr.domain.snapshots.catalogue import KeyFall, Pin, Snapshot
+from etcd_dr.domain.snapshots.pin import KeyFall, Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import (
     KeyReading,
     TripwireTerms,

@@ -10,9 +10,9 @@ import pytest
 
 from etcd_dr.domain.changes.change_log import Segment
 from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.retention.undelete import plan_undelete
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
-from etcd_dr.domain.snapshots.undelete import plan_undelete
 from fakes.catalogue import catalogue_of, moment, snapshot
 from fakes.change_log import segment
 

@@ -13,9 +13,7 @@ from crc32c import crc32c
 from etcd_dr.adapters.platforms.member_files import read_member_records
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.health.membership import RaftMembers
-from etcd_dr.domain.protobuf import encoded_field
-from etcd_dr.domain.upgrades.member_records import (
+from etcd_dr.domain.members.member_records import (
     DATABASE,
     LOG,
     RAFT_SNAPSHOT,
@@ -27,6 +25,8 @@ from etcd_dr.domain.upgrades.member_records import (
     read_raft_snapshot,
     v2_requests,
 )
+from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.domain.write_ahead_log import read_log_file
 from etcd_dr.errors import Cancelled, NodeFault
 from fakes.member_log import MemberLogFile, put

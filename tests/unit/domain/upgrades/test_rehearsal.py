@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.nodes.etcd import WrittenSettings, parse_flags
+from etcd_dr.domain.nodes.releases import GONE
 from etcd_dr.domain.upgrades.rehearsal import (
     Rehearsal,
     RehearsalStep,
@@ -18,7 +19,6 @@ from etcd_dr.domain.upgrades.rehearsal import (
     warnings_in,
     why_it_ended,
 )
-from etcd_dr.domain.upgrades.releases import GONE
 from rows import rows
 
 STAND = Stand("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")

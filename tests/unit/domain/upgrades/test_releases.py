@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.nodes.bundled_etcd import that_bring
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.upgrades.releases import (
+from etcd_dr.domain.nodes.releases import (
     GONE,
     KNOWN_MINORS,
     ComingEtcd,
@@ -16,7 +17,6 @@ from etcd_dr.domain.upgrades.releases import (
     minor_text,
     minors_between,
     serves_v2,
-    that_bring,
 )
 from etcd_dr.errors import UsageError
 from rows import rows

@@ -14,19 +14,19 @@ import pytest
 
 from etcd_dr.domain.cluster import Alarm, EtcdVersion, Member, id_text
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.findings import member_files, upgrades
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
 from etcd_dr.domain.health.findings.rule import ClusterRound, Rule
-from etcd_dr.domain.health.membership import RaftMembers
-from etcd_dr.domain.health.observation import Answer, Observation
-from etcd_dr.domain.health.report import Finding, Severity
+from etcd_dr.domain.health.upgrade_survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey
+from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords, RaftSnapshot, V2Request
+from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.releases import ComingEtcd, coming_etcd
 from etcd_dr.domain.snapshots.manifest import Manifest, MisrecordedEntry
-from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords, RaftSnapshot, V2Request
-from etcd_dr.domain.upgrades.releases import ComingEtcd, coming_etcd
+from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport, survey_next_minor
-from etcd_dr.domain.upgrades.survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey
 from fakes.catalogue import snapshot
 from fakes.clock import MORNING
 from fakes.observations import CLUSTER_ID, all_bent, all_list, healthy, member_id, row, silent

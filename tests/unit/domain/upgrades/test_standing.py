@@ -11,10 +11,11 @@ import pytest
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import Answer, Observation
+from etcd_dr.domain.health.upgrade_survey import PROGRAM_OF, KeptSnapshot, find_kept
+from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.upgrades.releases import Minor, minor_of
+from etcd_dr.domain.nodes.releases import Minor, minor_of
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.upgrades.standing import (
     MemberVersions,
     Progress,
@@ -26,7 +27,6 @@ from etcd_dr.domain.upgrades.standing import (
     returned_members,
     ways_back,
 )
-from etcd_dr.domain.upgrades.survey import PROGRAM_OF, KeptSnapshot, find_kept
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import all_list, bent, healthy, member_id, row, silent

@@ -14,8 +14,8 @@ import zstandard
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from etcd_dr.domain.backup_names import half_date_in_name, original_name, read_file_name, time_in_folders, time_in_name
 from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, recognise
-from etcd_dr.domain.watched.names import half_date_in_name, original_name, read_file_name, time_in_folders, time_in_name
 from fakes.backup_files import zipped
 from fakes.catalogue import moment
 from rows import rows

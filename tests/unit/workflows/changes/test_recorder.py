@@ -15,8 +15,8 @@ import pytest
 from etcd_dr.domain.changes.payload import PayloadWriter, cut
 from etcd_dr.domain.changes.recording import RecordedEnd
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import LocalStorageFull, RevisionUnavailable, StoreDenied, StoreUnreachable
 from etcd_dr.ports.etcd import ChangeFeed
 from etcd_dr.workflows.changes import record

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from etcd_dr.domain.health.observation import Answer, Observation
+from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.workflows.health.check_health import remember
 from fakes.clock import MORNING
 from fakes.observations import healthy

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.domain.health.observation import Observation
+from etcd_dr.domain.members.observation import Observation
 from etcd_dr.errors import EtcdError
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, Lanes, ObserveOptions
 from fakes.clock import MORNING, FakeClock

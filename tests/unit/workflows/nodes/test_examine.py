@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.config.connections import NodeSection
-from etcd_dr.domain.health.observation import Observation
-from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.members.observation import Observation
 from etcd_dr.errors import UsageError
 from etcd_dr.workflows.nodes.examine import EtcdLook, choose_named, choose_silent, examine_hosts
 from fakes.clock import FakeClock

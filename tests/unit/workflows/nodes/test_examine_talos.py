@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.domain.nodes.report import TalosObservation
+from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.nodes.talos import MACHINE_TYPE, TalosVersion
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.workflows.nodes.examine import EtcdLook, examine_talos

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import JournalDamaged, ObjectLocked, RecoveryError, RecoveryLocked
 from etcd_dr.workflows.recovery.journal import StoreJournal
 from etcd_dr.workflows.recovery.status import acquire_lock, lock_key, only_unfinished, read_lock, release_lock

@@ -12,11 +12,11 @@ import pytest
 
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.health.upgrade_survey import SETTINGS, SurveyedMember
+from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords
 from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords
+from etcd_dr.domain.nodes.releases import ComingEtcd
 from etcd_dr.domain.upgrades.rehearsal import Rehearsal
-from etcd_dr.domain.upgrades.releases import ComingEtcd
-from etcd_dr.domain.upgrades.survey import SETTINGS, SurveyedMember
 from etcd_dr.errors import AccessDenied, Cancelled, SnapshotDamaged, ToolMissing
 from etcd_dr.ports.control_plane import TalosNode
 from etcd_dr.ports.machine import StartProgress

@@ -32,7 +32,7 @@ from botocore.parsers import ResponseParserError
 from urllib3.exceptions import HTTPError
 
 from etcd_dr.config.stores import S3Section
-from etcd_dr.domain.documents import exact_time_document
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,

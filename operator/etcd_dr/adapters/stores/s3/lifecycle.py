@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from etcd_dr.adapters.stores.s3.bucket import BucketAnswer
-from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
+from etcd_dr.domain.retention.lifecycle import LifecycleAction
 
 _ARCHIVE_CLASSES = frozenset({"GLACIER", "DEEP_ARCHIVE", "ARCHIVE", "COLDARCHIVE", "DEEPCOLDARCHIVE"})
 """Storage classes of AWS, Tencent COS and Alibaba OSS whose objects must be restored before they can be read."""

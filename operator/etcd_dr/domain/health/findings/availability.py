@@ -1,6 +1,6 @@
 """Rules on whether this is one cluster that takes reads and writes, and whether its members have the same data.
 
-- The verdict on quorum is that of domain/health/quorum.py. Talos' nodes tell more where no member answers.
+- The verdict on quorum is that of domain/members/quorum.py. Talos' nodes tell more where no member answers.
 - Equal applied index with different revisions is divergence (etcd#13766). etcd reads the two numbers one after the
   other, so this counts for readings that held still (`is_settled`). While writes go on, a member that has more
   revisions than the entries between the two explain differs as surely (`revisions_of_its_own`). Only a second round
@@ -17,16 +17,16 @@ from itertools import combinations
 
 from etcd_dr.domain.cluster import MemberStatus, id_text
 from etcd_dr.domain.documents import chosen_document
-from etcd_dr.domain.health.cluster_view import raised_alarms, status_of
+from etcd_dr.domain.findings import Code, EvidenceValue, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, told
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import make_room
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.observation import EndpointObservation, increase
-from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict, may_be_electing
-from etcd_dr.domain.health.report import Code, EvidenceValue, Severity
-from etcd_dr.domain.nodes.report import HostsObservation, TalosObservation
+from etcd_dr.domain.members.cluster_view import raised_alarms, status_of
+from etcd_dr.domain.members.observation import EndpointObservation, increase
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, may_be_electing
 from etcd_dr.domain.text import count
 from etcd_dr.hints import ShellCommand, hint
 

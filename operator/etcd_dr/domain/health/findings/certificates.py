@@ -10,16 +10,18 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.documents import chosen_document, exact_time_document
-from etcd_dr.domain.health.cluster_view import ClusterView, local_faults
+from etcd_dr.domain.documents import chosen_document
+from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
-from etcd_dr.domain.health.observation import Certificate, CertificateRole, Observation
-from etcd_dr.domain.health.report import Code, Severity
+from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
+from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.clients import printed_by
 from etcd_dr.domain.nodes.platforms import platform_named, show_certificate
-from etcd_dr.domain.nodes.report import HostCertificate, HostsObservation, NodeReport
+from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.text import count
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.hints import ShellCommand, hint
 
 _DAY = timedelta(days=1)

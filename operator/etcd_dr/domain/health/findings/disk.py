@@ -14,18 +14,20 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from etcd_dr.domain.cluster import FEWEST_WITH_TOLERANCE, MemberStatus
-from etcd_dr.domain.health.cluster_view import raised_alarms
+from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, has_only_its_log, is_full, told
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.observation import EndpointObservation, Histogram, MemberMetrics
-from etcd_dr.domain.health.report import Code, Severity, quota_bytes
+from etcd_dr.domain.health.report import quota_bytes
+from etcd_dr.domain.members.cluster_view import raised_alarms
+from etcd_dr.domain.members.observation import EndpointObservation, Histogram, MemberMetrics
+from etcd_dr.domain.nodes.disk_space import shortages
 from etcd_dr.domain.nodes.etcd import COPY_HELD_OPEN, DataState
 from etcd_dr.domain.nodes.platforms import talosctl
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport
-from etcd_dr.domain.recovery.estimates import shortages
 from etcd_dr.hints import ShellCommand, hint
 
 HOW_IT_IS_NOW = hint(

@@ -15,7 +15,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import ModuleType
 
-from etcd_dr.domain.health.cluster_view import place_of
+from etcd_dr.domain.findings import Code, Finding, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.doctor import FORMER
 from etcd_dr.domain.health.findings import (
     availability,
@@ -35,12 +36,12 @@ from etcd_dr.domain.health.findings import (
 from etcd_dr.domain.health.findings.on_pods import in_words_of_pods
 from etcd_dr.domain.health.findings.rule import ClusterRound, Rule
 from etcd_dr.domain.health.log_causes import CAUSES
-from etcd_dr.domain.health.observation import Answer
-from etcd_dr.domain.health.quorum import QuorumVerdict
-from etcd_dr.domain.health.report import Code, Finding, HealthReport, Severity, member_rows
-from etcd_dr.domain.nodes.report import HostsObservation, TalosObservation
+from etcd_dr.domain.health.report import HealthReport, member_rows
+from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
+from etcd_dr.domain.members.cluster_view import place_of
+from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.upgrades.survey import UpgradeSurvey
 from etcd_dr.errors import AccessDenied
 
 _FILES: Mapping[type, Sequence[ModuleType]] = {

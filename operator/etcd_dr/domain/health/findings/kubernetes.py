@@ -25,15 +25,16 @@ from functools import partial
 from itertools import takewhile
 from typing import Any
 
-from etcd_dr.domain.health.cluster_view import place_of
+from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.findings.services import LONGEST_LINE, found_in_log
 from etcd_dr.domain.health.log_causes import LogCause, lines_since
-from etcd_dr.domain.health.observation import by_clock
-from etcd_dr.domain.health.report import Code, Severity
+from etcd_dr.domain.members.cluster_view import place_of
+from etcd_dr.domain.members.observation import by_clock
 from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, talosctl
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, items, mapping
 from etcd_dr.domain.text import count, for_count, host_and_port, one_line
 from etcd_dr.hints import ShellCommand, hint

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from etcd_dr.domain.cluster import EtcdVersion, MemberStatus
+from etcd_dr.domain.findings import Code, EvidenceValue, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
-from etcd_dr.domain.health.observation import ClockReading, EndpointObservation, certainly_apart
-from etcd_dr.domain.health.report import Code, EvidenceValue, Severity
+from etcd_dr.domain.members.observation import ClockReading, EndpointObservation, certainly_apart
 from etcd_dr.domain.nodes.platforms import talosctl
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import SETTLED_STAGES, TalosReport, is_time_synced, items, mapping
 from etcd_dr.domain.text import one_line
 from etcd_dr.hints import ShellCommand, hint

@@ -9,14 +9,15 @@ from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, told
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.report import Code, Severity
 from etcd_dr.domain.nodes.etcd import ConfigFault, Launch
 from etcd_dr.domain.nodes.platforms import platform_named, talosctl
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, forces_new_cluster
 from etcd_dr.domain.text import count
 from etcd_dr.hints import ShellCommand, hint

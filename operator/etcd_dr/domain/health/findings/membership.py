@@ -7,20 +7,22 @@ from datetime import datetime
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberList, MemberStatus, id_text
-from etcd_dr.domain.documents import exact_time_document
-from etcd_dr.domain.health.cluster_view import same_place
+from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, sought_in_vain, told
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.membership import VoteWitness
-from etcd_dr.domain.health.observation import EndpointObservation
-from etcd_dr.domain.health.report import OUT_OF_REACH, Code, Severity
+from etcd_dr.domain.health.report import OUT_OF_REACH
+from etcd_dr.domain.members.cluster_view import same_place
+from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, items, mapping
+from etcd_dr.domain.stored_membership import VoteWitness
 from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.hints import ShellCommand, hint
 
 _OFF = ("0", "f", "false")  # strconv.ParseBool

@@ -14,8 +14,8 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.log_causes import CAUSES, SLOW_DISK, fill_hint
-from etcd_dr.domain.health.report import Finding
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport

@@ -13,12 +13,13 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import quorum_size
+from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import Found, PodsSeen, listing
-from etcd_dr.domain.health.report import Code, Severity
 from etcd_dr.domain.nodes.bitnami import DISASTER_RECOVERY, roll_pods
 from etcd_dr.domain.nodes.etcd import parse_flags
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import GATE, Document, StatefulSet, StatefulSetReport
 from etcd_dr.domain.text import ago, count, for_count, one_line
 from etcd_dr.hints import ShellCommand, hint

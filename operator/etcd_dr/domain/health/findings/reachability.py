@@ -10,17 +10,18 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import MemberStatus
-from etcd_dr.domain.documents import exact_time_document
-from etcd_dr.domain.health.cluster_view import NO_LEADER, local_faults
+from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import HOW_IT_IS_NOW, latency
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
-from etcd_dr.domain.health.observation import Answer, EndpointObservation, Histogram, MemberMetrics, increase
-from etcd_dr.domain.health.report import Code, EvidenceValue, Finding, Severity
+from etcd_dr.domain.members.cluster_view import NO_LEADER, local_faults
+from etcd_dr.domain.members.observation import Answer, EndpointObservation, Histogram, MemberMetrics, increase
 from etcd_dr.domain.nodes.platforms import Platform, show_certificate
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout, NodeDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 

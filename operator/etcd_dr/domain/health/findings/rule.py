@@ -14,15 +14,16 @@ from datetime import datetime
 from functools import cached_property, partial
 from typing import Any
 
-from etcd_dr.domain.health.cluster_view import ClusterView, local_faults
-from etcd_dr.domain.health.observation import NOT_ASKED, Answer, EndpointObservation, Observation
-from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict, judge_quorum
-from etcd_dr.domain.health.report import Code, EvidenceValue, Finding, Severity, Thresholds
+from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
+from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation, Observation
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, judge_quorum
 from etcd_dr.domain.nodes.platforms import Platform, platform_named
-from etcd_dr.domain.nodes.report import ControlPlaneObservation, HostsObservation, TalosObservation
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.thresholds import Thresholds
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,8 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from etcd_dr.domain.cluster import Alarm, Member, id_text
-from etcd_dr.domain.health.cluster_view import place_of
+from etcd_dr.domain.findings import Code, EvidenceValue, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.log_causes import (
@@ -30,10 +31,10 @@ from etcd_dr.domain.health.log_causes import (
     lines_since,
     since_last_start,
 )
-from etcd_dr.domain.health.observation import by_clock
-from etcd_dr.domain.health.report import Code, EvidenceValue, Severity
+from etcd_dr.domain.members.cluster_view import place_of
+from etcd_dr.domain.members.observation import by_clock
 from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, TalosReport
 from etcd_dr.domain.text import host_and_port, one_line
 from etcd_dr.hints import ShellCommand, hint

@@ -10,13 +10,14 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
 from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.findings import Code, Severity
 from etcd_dr.domain.health.findings import member_files
 from etcd_dr.domain.health.findings.rule import Found, Rule, listing
-from etcd_dr.domain.health.quorum import QuorumVerdict
-from etcd_dr.domain.health.report import Code, Severity
+from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey, upgrade_rule
+from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.domain.nodes.bundled_etcd import that_bring
+from etcd_dr.domain.nodes.releases import GoneSetting, Minor, gone_settings, minor_of, minor_text
 from etcd_dr.domain.text import count, duration
-from etcd_dr.domain.upgrades.releases import GoneSetting, Minor, gone_settings, minor_of, minor_text, that_bring
-from etcd_dr.domain.upgrades.survey import UpgradeSurvey, upgrade_rule
 from etcd_dr.hints import ShellCommand, hint
 
 

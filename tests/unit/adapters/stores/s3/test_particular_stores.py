@@ -8,7 +8,7 @@ from urllib.parse import unquote
 import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.retention import RetentionPolicy
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError, StoreMisconfigured
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue

@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import Observation
+from etcd_dr.domain.members.observation import Observation
 from etcd_dr.hints import hint_parts
 from fakes.clock import MORNING
 from fakes.health_round import DAY, HOUR, ODD, OURS, Round, judged, told

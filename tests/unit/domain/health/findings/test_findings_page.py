@@ -11,7 +11,7 @@ from etcd_dr.domain.health import findings
 from etcd_dr.domain.health.doctor import FORMER
 from etcd_dr.domain.health.findings.evaluation import RULES, codes_of
 from etcd_dr.domain.health.findings.rule import Rule
-from etcd_dr.domain.health.report import Thresholds
+from etcd_dr.domain.thresholds import Thresholds
 from tools.findings_page import PAGE, RELEASES_PAGE, page, releases_page
 
 TEXT = PAGE.read_text(encoding="utf-8")

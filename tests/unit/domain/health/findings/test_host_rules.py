@@ -14,26 +14,26 @@ import pytest
 
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate, silent_members, with_reasons
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.log_causes import CAUSES, LogCause
-from etcd_dr.domain.health.membership import RaftMembers
-from etcd_dr.domain.health.observation import Answer, ClockReading
-from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.health.report import Finding, Severity
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.member_records import MemberRecords, RaftSnapshot
+from etcd_dr.domain.members.observation import Answer, ClockReading
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.etcd import ConfigFault, DataState, Launch, MissingDisk
 from etcd_dr.domain.nodes.report import (
     ContainerStatus,
     DiskRoom,
     HostCertificate,
-    HostsObservation,
     NodeReport,
     PathStatus,
     PodManifest,
     UnitState,
 )
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
-from etcd_dr.domain.upgrades.member_records import MemberRecords, RaftSnapshot
+from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.errors import Failure
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.etcd_logs import ETCD_LOGS

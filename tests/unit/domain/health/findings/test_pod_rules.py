@@ -6,11 +6,12 @@ import re
 from dataclasses import replace
 from typing import Any
 
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import Answer
-from etcd_dr.domain.nodes.report import HostsObservation, NodeReport
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import ApiDenied
 from etcd_dr.workflows.health.observe_pods import PodsObserver
 from fakes.catalogue import catalogue_of, snapshot

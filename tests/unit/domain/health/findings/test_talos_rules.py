@@ -15,10 +15,13 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.doctor import DoctorReport, doctor_document
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate, with_round
 from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.observation import (
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.observation import (
     Answer,
     Certificate,
     CertificateRole,
@@ -31,9 +34,7 @@ from etcd_dr.domain.health.observation import (
     Observation,
     SigningRequest,
 )
-from etcd_dr.domain.health.report import Finding, Severity, Thresholds
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.report import TalosObservation
 from etcd_dr.domain.nodes.talos import (
     CLUSTER_MEMBERS,
     MANIFEST_STATUSES,
@@ -48,7 +49,7 @@ from etcd_dr.domain.nodes.talos import (
     etcd_quota_bytes,
     started_with,
 )
-from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import AccessDenied, Failure
 from etcd_dr.hints import ShellCommand, hint_parts
 from fakes.catalogue import catalogue_of, snapshot

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_dr.domain.health.findings.evaluation import wants_second_look
-from etcd_dr.domain.health.observation import Answer, CertificateRole, PeerCertificate
+from etcd_dr.domain.members.observation import Answer, CertificateRole, PeerCertificate
 from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING
 from fakes.health_round import Round, judged, told

@@ -8,20 +8,21 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from etcd_dr.domain.cluster import parse_id_text
-from etcd_dr.domain.health.report import Thresholds
-from etcd_dr.domain.snapshots.catalogue import Catalogue, ClusterMarker, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue, ClusterMarker
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.new_beginning import is_confirmed
 from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.watched.files import WatchLedger, clusters_in
 from etcd_dr.errors import Failure
 
 if TYPE_CHECKING:
     from etcd_dr.domain.changes.recording import KnownChanges
+    from etcd_dr.domain.defragmentation import Defragmentation
     from etcd_dr.domain.readiness.objectives import ObjectivesReport
-    from etcd_dr.domain.snapshots.lifecycle import LifecycleProblem
+    from etcd_dr.domain.retention.lifecycle import LifecycleProblem
     from etcd_dr.domain.snapshots.tripwire import Trip
-    from etcd_dr.domain.upkeep.record import Defragmentation
 
 _EMPTY = Catalogue("", ())
 

@@ -30,8 +30,8 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Alarm, EtcdVersion, Member, MemberList, MemberStatus, id_text
-from etcd_dr.domain.health.membership import DisputedVote, Misrecorded, MisrecordedMember, VoteWitness
-from etcd_dr.domain.health.observation import Answer, CertificateRole, EndpointObservation, Observation
+from etcd_dr.domain.members.observation import Answer, CertificateRole, EndpointObservation, Observation
+from etcd_dr.domain.stored_membership import DisputedVote, Misrecorded, MisrecordedMember, VoteWitness
 from etcd_dr.errors import ConfigError, Failure, MemberNotAsked, TlsRefused
 
 _CLIENT_PORT = 2379

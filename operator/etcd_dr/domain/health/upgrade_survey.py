@@ -14,12 +14,13 @@ from functools import cached_property
 from etcd_dr.domain.cluster import EtcdVersion, Member
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.health.findings.rule import ClusterRound, rules_on
-from etcd_dr.domain.health.membership import MisrecordedMember
+from etcd_dr.domain.members.member_records import DATABASE, FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import Platform
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
-from etcd_dr.domain.upgrades.member_records import DATABASE, FILES, MemberRecords
-from etcd_dr.domain.upgrades.releases import ComingEtcd, Minor, minor_text, minors_between
+from etcd_dr.domain.nodes.releases import ComingEtcd, Minor, minor_text, minors_between
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.stored_membership import MisrecordedMember
 
 SETTINGS = "settings"
 PLACES = (*FILES, SETTINGS)

@@ -16,7 +16,7 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.text import count, plain, size
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.retention import RetentionPolicy
+    from etcd_dr.domain.retention.policy import RetentionPolicy
 
 EXPIRES = "store.lifecycle_expires"
 ARCHIVES = "store.lifecycle_archives"

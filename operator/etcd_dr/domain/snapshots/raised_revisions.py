@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from etcd_dr.domain.text import is_ahead
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.catalogue import Snapshot
+    from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
 LEAST_BUMP = 1_000_000

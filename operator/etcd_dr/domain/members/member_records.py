@@ -29,8 +29,8 @@ from typing import Any
 
 from etcd_dr.domain.cluster import Member, parse_id_text
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.health.membership import MisrecordedMember, RaftMembers, StoredMembers
 from etcd_dr.domain.protobuf import Malformed, fields, message_of
+from etcd_dr.domain.stored_membership import MisrecordedMember, RaftMembers, StoredMembers
 from etcd_dr.domain.write_ahead_log import LogFile, parts
 
 FILES = DATABASE, RAFT_SNAPSHOT, LOG = "database", "raft snapshot", "log"

@@ -3,7 +3,7 @@
 - A round must go on when a member is dead, so nothing in it is raised: every question becomes an `Answer`, and a rule
   that reads one says what it does with a value, with a failure, and where the question was not asked.
 - An endpoint is one client URL. Which member it is, and which members there are, is worked out by `ClusterView`
-  (domain/health/cluster_view.py); what it means is said by the rules (domain/health/findings).
+  (domain/members/cluster_view.py); what it means is said by the rules (domain/health/findings).
 - Times are aware UTC; durations are seconds.
 - A question that stands still for seconds, on the way there or back, moves a clock that was read by half of that: a
   difference of clocks counts only as far as no such delay explains it.

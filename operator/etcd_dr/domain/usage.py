@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from etcd_dr.domain.objects.keys import BUILT_IN_FOLDERS, USUAL_PREFIXES, kind_and_namespace
+from etcd_dr.domain.object_keys import BUILT_IN_FOLDERS, USUAL_PREFIXES, kind_and_namespace
 from etcd_dr.domain.records import Count, StoredRecord
 from etcd_dr.domain.text import size
 from etcd_dr.hints import ShellCommand, hint

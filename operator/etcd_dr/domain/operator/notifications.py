@@ -15,7 +15,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from etcd_dr.domain.health.report import Finding, HealthReport, Severity
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.judgement import judge_failed_drill

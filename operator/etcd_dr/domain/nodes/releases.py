@@ -20,11 +20,12 @@ Settings that a newer minor does not know any more:
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.nodes.bundled_etcd import K3S_RELEASES, RELEASES_BY_DISTRIBUTION, TALOS_RELEASES
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import Platform, platform_named
 from etcd_dr.errors import UsageError
@@ -32,38 +33,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 Minor = tuple[int, int]
 
-_KUBEADM: Mapping[int, Sequence[tuple[int, str]]] = {
-    30: ((0, "3.5.12"), (14, "3.5.15")),
-    31: ((0, "3.5.15"), (14, "3.5.24")),
-    32: ((0, "3.5.16"), (10, "3.5.24")),
-    33: ((0, "3.5.21"), (6, "3.5.24")),
-    34: ((0, "3.6.4"), (2, "3.6.5")),
-    35: ((0, "3.6.6"),),
-    36: ((0, "3.6.8"),),
-    37: ((0, "3.7.0"),),
-}
-_TALOS: Mapping[int, Sequence[tuple[int, str]]] = {
-    8: ((0, "3.5.16"), (4, "3.5.17")),
-    9: ((0, "3.5.17"), (3, "3.5.18"), (5, "3.5.19"), (6, "3.5.21")),
-    10: ((0, "3.5.21"), (9, "3.5.26")),
-    11: ((0, "3.6.4"), (3, "3.6.5")),
-    12: ((0, "3.6.7"), (5, "3.6.8"), (7, "3.6.9"), (8, "3.6.11"), (12, "3.6.14")),
-    13: ((0, "3.6.9"), (1, "3.6.11"), (4, "3.6.12")),
-    14: ((0, "3.7.1"), (4, "3.7.2"), (7, "3.7.4")),
-}
-_K3S: Mapping[int, Sequence[tuple[int, str]]] = {
-    27: ((0, "3.5.7"), (5, "3.5.9"), (15, "3.5.13")),
-    28: ((0, "3.5.9"), (11, "3.5.13")),
-    29: ((0, "3.5.9"), (6, "3.5.13"), (11, "3.5.16"), (14, "3.5.18"), (15, "3.5.19")),
-    30: ((0, "3.5.9"), (2, "3.5.13"), (7, "3.5.16"), (10, "3.5.18"), (11, "3.5.19"), (12, "3.5.21")),
-    31: ((0, "3.5.13"), (3, "3.5.16"), (6, "3.5.18"), (7, "3.5.19"), (8, "3.5.21")),
-    32: ((0, "3.5.16"), (2, "3.5.18"), (3, "3.5.19"), (4, "3.5.21"), (11, "3.5.25"), (12, "3.5.26")),
-    33: ((0, "3.5.21"), (7, "3.5.25"), (8, "3.5.26"), (11, "3.6.7"), (13, "3.6.12")),
-    34: ((0, "3.6.4"), (2, "3.6.5"), (3, "3.6.6"), (4, "3.6.7"), (9, "3.6.12"), (10, "3.6.14")),
-    35: ((0, "3.6.6"), (1, "3.6.7"), (6, "3.6.12"), (7, "3.6.14")),
-    36: ((0, "3.6.7"), (2, "3.6.12"), (3, "3.6.14")),
-}
-"""By the minor of the distribution: from which patch on it brings which etcd."""
 _BUILT_AGAIN = {(32, 11): "3.5.26", (33, 7): "3.5.26", (33, 13): "3.6.14", (34, 3): "3.6.7", (35, 0): "3.6.7"}
 """The etcd of a second build of k3s and RKE2 (`+k3s2`, `+rke2r2`) where it is a newer one."""
 _NAMES = {
@@ -74,7 +43,6 @@ _NAMES = {
     "k3s": "k3s",
     "rke2": "RKE2",
 }
-_TABLES = {"Kubernetes": _KUBEADM, "Talos": _TALOS, "k3s": _K3S, "RKE2": _K3S}
 _OF_KUBEADM = frozenset({"experimental-initial-corrupt-check", "experimental-watch-progress-notify-interval"})
 """What kubeadm sets for each etcd, by the names that this one knows (cmd/kubeadm/app/phases/etcd/local.go)."""
 KNOWN_MINORS: Sequence[Minor] = ((3, 4), (3, 5), (3, 6), (3, 7))
@@ -169,35 +137,6 @@ class ComingEtcd:
         return self.patch is not None and self.patch < patch
 
 
-def releases() -> Iterator[tuple[str, str]]:
-    """Yield each minor of a distribution with the etcd that it brings, and from which patch on another one."""
-    for name, table in (("Kubernetes", _KUBEADM), ("Talos", _TALOS), ("k3s, RKE2", _K3S)):
-        for minor, steps in table.items():
-            (_, first), *later = steps
-            yield (
-                f"{name} 1.{minor}",
-                "; ".join([first, *(f"{etcd} since 1.{minor}.{patch}" for patch, etcd in later)]),
-            )
-
-
-def that_bring(etcd: EtcdVersion, distribution: str) -> str:
-    """Return the releases of a distribution that bring this etcd or a newer patch of it:
-    `1.32.12 and newer patches, 1.33.8 to 1.33.10`."""
-    found = []
-    for minor, steps in _TABLES[distribution].items():
-        patches = [
-            patch
-            for patch, text in steps
-            if (brought := EtcdVersion.parse(text)) and brought >= etcd and brought.minor_line == etcd.minor_line
-        ]
-        if patches:
-            after = next((patch for patch, _ in steps if patch > patches[-1]), None)
-            found.append(
-                f"1.{minor}.{patches[0]} {'and later patches' if after is None else f'to 1.{minor}.{after - 1}'}"
-            )
-    return ", ".join(found)
-
-
 def minor_text(minor: Minor) -> str:
     return f"{minor[0]}.{minor[1]}"
 
@@ -259,7 +198,7 @@ def coming_etcd(text: str, *, platform: Platform) -> ComingEtcd:
             "kubernetes-1.34 or --to v1.34.3+k3s1. You can omit the distribution only if control_plane.platform is "
             "static-pod or the cluster runs on Talos.",
         )
-    if platform.has_machine_api and (name != "Talos" or (not product and minor > max(_TALOS))):
+    if platform.has_machine_api and (name != "Talos" or (not product and minor > max(TALOS_RELEASES))):
         raise refusal(
             f"unknown Talos version (on Talos, upgrading Kubernetes to {major}.{minor} does not change the etcd "
             "version)",
@@ -273,7 +212,7 @@ def coming_etcd(text: str, *, platform: Platform) -> ComingEtcd:
 
 def _brought(name: str, minor: int, patch: int | None, refusal: Callable[[str, str], UsageError]) -> ComingEtcd:
     """Return what a release of a distribution brings; without a patch, its newest one."""
-    table = _TABLES[name]
+    table = RELEASES_BY_DISTRIBUTION[name]
     if minor not in table:
         how = (
             hint(
@@ -297,7 +236,7 @@ def _brought(name: str, minor: int, patch: int | None, refusal: Callable[[str, s
         version.patch,
         said,
         renames=_OF_KUBEADM if name == "Kubernetes" else frozenset(),
-        commands=platform_named(name.lower()) if table is _K3S else None,
+        commands=platform_named(name.lower()) if table is K3S_RELEASES else None,
     )
 
 

@@ -19,8 +19,8 @@ from enum import StrEnum
 from typing import Any
 
 from etcd_dr.domain.cluster import fault_tolerance, quorum_size
-from etcd_dr.domain.health.cluster_view import ClusterView, refuses_us, status_of
-from etcd_dr.domain.health.observation import EndpointObservation
+from etcd_dr.domain.members.cluster_view import ClusterView, refuses_us, status_of
+from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.text import count, for_count
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.hints import ShellCommand, hint

@@ -4,7 +4,7 @@
   if it was not written since; `decide` says what to do with each request from what is seen of it.
 - Conditions of a snapshot are Accepted, Stored and Proven; of a drill Accepted and Passed. Both have Failed, so that
   `kubectl wait --for=condition=Failed` ends as well as the other one.
-- A recovery is a dialogue, with rules of its own: domain/recovery/request.py.
+- A recovery is a dialogue, with rules of its own: domain/operator/recovery_requests.py.
 - A record is no request: it mirrors one snapshot of the store, and is made anew from there when it is lost. The newest
   ones are shown, up to a limit (`plan_records`). One that was taken for a request is shown by the request while that
   exists, whose answer follows the store: a later proof, a pin, or damage that was found. Records of what the store no
@@ -19,13 +19,14 @@ from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.proof import DrillCheck, DrillRecord, Proof, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.recovery.request import RecoveryAnswer, RecoverySpec
+    from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
 
 NO_CAUTION = "none"
 """An explicit value, because API servers up to 1.20 keep a status field that a later apply omits."""

@@ -1,0 +1,35 @@
+"""The base class and the field types of JSON documents."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Annotated, Any
+
+from pydantic import BaseModel, ConfigDict, PlainSerializer
+
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.timestamps import exact_time_document, time_document
+
+Timestamp = Annotated[datetime, PlainSerializer(time_document)]
+"""Serialized as an RFC 3339 timestamp in UTC, truncated to the second."""
+ExactTimestamp = Annotated[datetime, PlainSerializer(exact_time_document)]
+"""Serialized as an RFC 3339 timestamp in UTC, with fractional seconds if it has any."""
+Number = int | float
+"""A number that keeps its type. A `float` field would serialize the integer 5 as 5.0."""
+Seconds = Annotated[Number, PlainSerializer(lambda seconds: round(seconds, 3))]
+"""A number of seconds, rounded to the millisecond."""
+Duration = Annotated[timedelta, PlainSerializer(lambda duration: round(duration.total_seconds(), 3))]
+"""Serialized as a number of seconds, rounded to the millisecond."""
+EtcdId = Annotated[int, PlainSerializer(id_text)]
+"""A member or cluster ID. It is serialized in hexadecimal, because JSON numbers lose precision above 2^53."""
+
+
+class JsonDocument(BaseModel):
+    """A JSON object whose keys are the model's fields, in declaration order."""
+
+    # A command uses only a few models, so each schema is built on first use.
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the document as plain values that can be written as JSON or YAML."""
+        return self.model_dump(mode="json", by_alias=True)

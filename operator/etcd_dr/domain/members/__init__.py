@@ -1,0 +1,1 @@
+"""The state of etcd members as observed through their APIs: membership, status and quorum."""

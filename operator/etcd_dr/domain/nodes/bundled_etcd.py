@@ -1,0 +1,75 @@
+"""The etcd version that each release of Kubernetes, Talos, k3s and RKE2 includes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from etcd_dr.domain.cluster import EtcdVersion
+
+KUBEADM_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
+    30: ((0, "3.5.12"), (14, "3.5.15")),
+    31: ((0, "3.5.15"), (14, "3.5.24")),
+    32: ((0, "3.5.16"), (10, "3.5.24")),
+    33: ((0, "3.5.21"), (6, "3.5.24")),
+    34: ((0, "3.6.4"), (2, "3.6.5")),
+    35: ((0, "3.6.6"),),
+    36: ((0, "3.6.8"),),
+    37: ((0, "3.7.0"),),
+}
+TALOS_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
+    8: ((0, "3.5.16"), (4, "3.5.17")),
+    9: ((0, "3.5.17"), (3, "3.5.18"), (5, "3.5.19"), (6, "3.5.21")),
+    10: ((0, "3.5.21"), (9, "3.5.26")),
+    11: ((0, "3.6.4"), (3, "3.6.5")),
+    12: ((0, "3.6.7"), (5, "3.6.8"), (7, "3.6.9"), (8, "3.6.11"), (12, "3.6.14")),
+    13: ((0, "3.6.9"), (1, "3.6.11"), (4, "3.6.12")),
+    14: ((0, "3.7.1"), (4, "3.7.2"), (7, "3.7.4")),
+}
+K3S_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
+    27: ((0, "3.5.7"), (5, "3.5.9"), (15, "3.5.13")),
+    28: ((0, "3.5.9"), (11, "3.5.13")),
+    29: ((0, "3.5.9"), (6, "3.5.13"), (11, "3.5.16"), (14, "3.5.18"), (15, "3.5.19")),
+    30: ((0, "3.5.9"), (2, "3.5.13"), (7, "3.5.16"), (10, "3.5.18"), (11, "3.5.19"), (12, "3.5.21")),
+    31: ((0, "3.5.13"), (3, "3.5.16"), (6, "3.5.18"), (7, "3.5.19"), (8, "3.5.21")),
+    32: ((0, "3.5.16"), (2, "3.5.18"), (3, "3.5.19"), (4, "3.5.21"), (11, "3.5.25"), (12, "3.5.26")),
+    33: ((0, "3.5.21"), (7, "3.5.25"), (8, "3.5.26"), (11, "3.6.7"), (13, "3.6.12")),
+    34: ((0, "3.6.4"), (2, "3.6.5"), (3, "3.6.6"), (4, "3.6.7"), (9, "3.6.12"), (10, "3.6.14")),
+    35: ((0, "3.6.6"), (1, "3.6.7"), (6, "3.6.12"), (7, "3.6.14")),
+    36: ((0, "3.6.7"), (2, "3.6.12"), (3, "3.6.14")),
+}
+"""By the minor of the distribution: from which patch on it brings which etcd."""
+RELEASES_BY_DISTRIBUTION = {
+    "Kubernetes": KUBEADM_RELEASES,
+    "Talos": TALOS_RELEASES,
+    "k3s": K3S_RELEASES,
+    "RKE2": K3S_RELEASES,
+}
+
+
+def releases() -> Iterator[tuple[str, str]]:
+    """Yield each minor of a distribution with the etcd that it brings, and from which patch on another one."""
+    for name, table in (("Kubernetes", KUBEADM_RELEASES), ("Talos", TALOS_RELEASES), ("k3s, RKE2", K3S_RELEASES)):
+        for minor, steps in table.items():
+            (_, first), *later = steps
+            yield (
+                f"{name} 1.{minor}",
+                "; ".join([first, *(f"{etcd} since 1.{minor}.{patch}" for patch, etcd in later)]),
+            )
+
+
+def that_bring(etcd: EtcdVersion, distribution: str) -> str:
+    """Return the releases of a distribution that bring this etcd or a newer patch of it:
+    `1.32.12 and newer patches, 1.33.8 to 1.33.10`."""
+    found = []
+    for minor, steps in RELEASES_BY_DISTRIBUTION[distribution].items():
+        patches = [
+            patch
+            for patch, text in steps
+            if (brought := EtcdVersion.parse(text)) and brought >= etcd and brought.minor_line == etcd.minor_line
+        ]
+        if patches:
+            after = next((patch for patch, _ in steps if patch > patches[-1]), None)
+            found.append(
+                f"1.{minor}.{patches[0]} {'and later patches' if after is None else f'to 1.{minor}.{after - 1}'}"
+            )
+    return ", ".join(found)

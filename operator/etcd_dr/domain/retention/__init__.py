@@ -1,0 +1,1 @@
+"""Rules for keeping, deleting and undeleting snapshots together with their change log."""

@@ -1,0 +1,54 @@
+"""Pins, which exempt snapshots from retention."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import Annotated, Any, Literal
+
+from etcd_dr.domain.records import Checked, StoredRecord
+
+_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # an RFC 1123 label
+_MOST_NAMESPACES = 3
+
+
+def is_namespace(name: object) -> bool:
+    """Return whether Kubernetes could have a namespace of this name, which is safe in a command then."""
+    return isinstance(name, str) and _NAMESPACE.fullmatch(name) is not None
+
+
+def some_namespaces(said: Any) -> tuple[str, ...]:
+    """Return what can be namespaces: whoever can write to the store must not write a command, nor hide the fall."""
+    return tuple(filter(is_namespace, said))[:_MOST_NAMESPACES] if isinstance(said, list | tuple) else ()
+
+
+class KeyFall(StoredRecord):
+    """The number of keys before and after a mass deletion, with the time of each count. `namespaces` lists the
+    namespaces that lost the most keys, starting with the largest loss. It is empty until a snapshot of the remaining
+    data exists."""
+
+    keys_before: int
+    before_at: datetime
+    keys_after: int
+    at: datetime
+    namespaces: Annotated[tuple[str, ...], Checked(some_namespaces, is_first=True)] = ()
+
+    @property
+    def lost(self) -> int:
+        return self.keys_before - self.keys_after
+
+    @property
+    def percent(self) -> float:
+        """How much of all keys is gone, in percent."""
+        return 100.0 * self.lost / self.keys_before if self.keys_before else 0.0
+
+
+class Pin(StoredRecord):
+    """A pin exempts a snapshot from retention until the pin is removed. The snapshot is protected even if the pin
+    record is unreadable. The `fall` field is set if a mass deletion occurred after the snapshot was taken."""
+
+    version: Literal[1] = 1
+    at: datetime
+    by: str
+    reason: str = ""
+    fall: KeyFall | None = None
