@@ -17,8 +17,8 @@ from pydantic import AwareDatetime, BaseModel
 from etcd_dr.adapters.manual import anchor
 from etcd_dr.domain.changes.change_log import SegmentRecord
 from etcd_dr.domain.defragmentation import UpkeepRecord
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.surroundings import Expectations
-from etcd_dr.domain.records import NOT_WRITTEN, Digest
 from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryLock
 from etcd_dr.domain.snapshots.catalogue import Attestation, ClusterMarker, NewestSnapshots, RemovedSnapshot
 from etcd_dr.domain.snapshots.index import IndexHead
@@ -103,12 +103,13 @@ def _fields(model: type[Model]) -> Iterator[tuple[str, Any, str | None]]:
     """Yield the fields that are stored, each with its type, and what it says of itself."""
     if issubclass(model, BaseModel):
         yield from (
-            (name, each.annotation, each.description) for name, each in model.model_fields.items() if name != "version"
+            (name, each.annotation, each.description)
+            for name, each in model.model_fields.items()
+            if name != "version" and not each.exclude
         )
         return
     for name, annotation in typing.get_type_hints(model, include_extras=True).items():
-        if name not in ("version", "refuses_others") and NOT_WRITTEN not in getattr(annotation, "__metadata__", ()):
-            yield name, annotation, None
+        yield name, annotation, None
 
 
 def _sentence(text: str | None) -> str:

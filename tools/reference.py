@@ -13,14 +13,14 @@ from typing import Any, Union
 
 from pydantic import BaseModel
 
-from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.usage import StoredUsage
 
 MANUAL = Path(__file__).resolve().parents[1] / "docs"
 REFERENCE = MANUAL / "reference"
 _LINK = re.compile(r"\]\((?=[\w/-]+\.md)(?P<page>[\w/-]+)\.md")
 
 
-Model = BaseModel | StoredRecord
+Model = BaseModel | StoredUsage
 """What pages are made from: settings, and the records in a store."""
 
 

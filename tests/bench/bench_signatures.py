@@ -23,7 +23,7 @@ from pathlib import Path
 
 from bench.processor_time import cpu_ratio
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.records import as_json, canonical_json
+from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.domain.snapshots.proof import ProofName
 from etcd_dr.workflows.archive import Archive, unnamed_snapshots
@@ -70,8 +70,8 @@ def fill(directory: Path, owner: Person, count: int) -> None:
     for number in range(count, 0, -1):
         made = snapshot(now - number * timedelta(hours=1), stored=b"x" * 100)
         names = {str(ProofName(each.level, each.at, made.id.token)): each for each in made.proofs}
-        manifest = made.manifest.but(
-            proofs_at_commit={name: as_json(each) for name, each in names.items()},
+        manifest = made.manifest.replace(
+            proofs_at_commit={name: each.model_dump(mode="json") for name, each in names.items()},
             previous=unnamed_snapshots(Archive(store, LAYOUT, fake_context())),
         )
         store.plant(LAYOUT.data(made.id), b"x" * 100)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import reduce
 from itertools import islice
@@ -157,7 +157,7 @@ def test_record_keeps_its_caution_until_it_is_cleared(place: Place) -> None:
 
 def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> None:
     """The same record put twice is one record; what changed in the store is shown."""
-    damaged = replace(SNAPSHOT, proofs=snapshot("2026-08-20 03:00", state="damaged").proofs)
+    damaged = SNAPSHOT.with_records(proofs=snapshot("2026-08-20 03:00", state="damaged").proofs)
 
     uids = set()
     for shown in (SNAPSHOT, SNAPSHOT, damaged):

@@ -10,8 +10,8 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal
 
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.signatures import NOT_ASKED, UNSIGNED, Standing, Vouching
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import DatabaseFacts, EarlierSnapshot, Manifest, SourceFacts, StageFacts
@@ -95,13 +95,13 @@ def snapshot(
         commit="conditional",
     )
     proofs = tuple(_proof(level, result, at) for level, result in _PROOFS[state])
-    return Snapshot(manifest, proofs, Pin(at=at, by="somebody", reason="before an upgrade") if pinned else None)
+    return Snapshot.of(manifest, proofs, Pin(at=at, by="somebody", reason="before an upgrade") if pinned else None)
 
 
 def with_proof(one: Snapshot, level: ProofLevel, result: ProofResult = ProofResult.PASSED, **more: Any) -> Snapshot:
     """Return the snapshot with one more proof, made from what is stored; `more` are its other fields, such as `at`."""
-    made = _proof(level, result, one.taken_at).but(**{"made_from": ProofOrigin.STORED_OBJECT} | more)
-    return replace(one, proofs=(*one.proofs, made))
+    made = _proof(level, result, one.taken_at).replace(**{"made_from": ProofOrigin.STORED_OBJECT} | more)
+    return one.with_records(proofs=(*one.proofs, made))
 
 
 def catalogue_of(*snapshots: Snapshot, cluster: str = "prod") -> Catalogue:
@@ -117,7 +117,7 @@ def signed(one: Snapshot, by: str = "operator@prod", *, is_later: bool = False) 
 def following(one: Snapshot, earlier: Snapshot) -> Snapshot:
     """Return the snapshot with a manifest that names an earlier one, as those that are signed do."""
     named = EarlierSnapshot(id=str(earlier.id), digest="0" * 64, signed_by="ssh-ed25519 AAAA")
-    return replace(one, manifest=one.manifest.but(previous=(named,)))
+    return one.with_records(manifest=one.manifest.replace(previous=(named,)))
 
 
 def trusting_catalogue(*snapshots: Snapshot, cluster: str = "prod") -> Catalogue:

@@ -7,7 +7,6 @@ known = changes_known(log, base, now="2026-08-20 03:30:08")
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
@@ -40,7 +39,7 @@ def compared(
     detail = "" if agrees else "1 record is missing in the log"
     behind = {"stretch": str((stretch or base).id), "after": revision_of(base)}
     changes = ComparedChanges(**behind, records=9, agrees=agrees, detail=detail, late=late)
-    return replace(plain, manifest=plain.manifest.but(changes=changes))
+    return plain.with_records(manifest=plain.manifest.replace(changes=changes))
 
 
 def changes_known(

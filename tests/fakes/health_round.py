@@ -29,6 +29,7 @@ from etcd_dr.domain.signatures import Standing, Vouching
 from etcd_dr.domain.snapshots import catalogue as stored
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, MisrecordedEntry, StageFacts, WatchedFile
+from etcd_dr.domain.snapshots.pin import KeyFall
 from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.tripwire import Trip
 from etcd_dr.domain.thresholds import Thresholds
@@ -245,7 +246,7 @@ class Round(Members):
 
     def database(self, **fields: Any) -> None:
         last = self._last()
-        self._put(replace(last, manifest=last.manifest.but(database=last.manifest.database.but(**fields))))
+        self._put(last.with_records(manifest=last.manifest.replace(database=last.manifest.database.replace(**fields))))
 
     def misrecord(self, name: str, is_really: str) -> None:
         self.database(misrecorded=(MisrecordedEntry(id=id_text(member_id(name)), name=name, is_really=is_really),))
@@ -263,7 +264,7 @@ class Round(Members):
         """The key file of each node opened so many of 5 values."""
         trials = tuple(KeyFileTrial(name=f"{node}/enc.yaml", tried=5, opened=count) for node, count in opened.items())
         last = self._last()
-        self._put(replace(last, manifest=last.manifest.but(key_files=trials)))
+        self._put(last.with_records(manifest=last.manifest.replace(key_files=trials)))
 
     def drill(self, result: str = "passed", *, days_ago: float = 0) -> None:
         self._put(with_proof(self._last(), ProofLevel.RESTORABLE, ProofResult(result), at=MORNING - days_ago * DAY))
@@ -286,7 +287,7 @@ class Round(Members):
         self.store(catalogue=replace(catalogue_of(*self.taken), **found))
 
     def lose_keys(self, before: int, after: int) -> None:
-        fall = stored.KeyFall(keys_before=before, before_at=MORNING - HOUR, keys_after=after, at=MORNING)
+        fall = KeyFall(keys_before=before, before_at=MORNING - HOUR, keys_after=after, at=MORNING)
         self.store(trip=Trip(fall, "20260820T020000Z-aaaa", "20260820T030000Z-bbbb"))
 
     def watch(self, *, bad: int = 0, fits: bool = True, clusters: str = "") -> None:
@@ -308,7 +309,7 @@ class Round(Members):
         *older, newest = self.facts.catalogue.snapshots
         file = WatchedFile(store="file:///backups/", name="etcd.db", size_bytes=33312, modified_at=newest.taken_at)
         padding = StageFacts(name="padded", parameters={"start": 0, "bytes": 32800})
-        padded = replace(newest, manifest=newest.manifest.but(watched=file, stages=(padding,)))
+        padded = newest.with_records(manifest=newest.manifest.replace(watched=file, stages=(padding,)))
         self.store(catalogue=replace(self.facts.catalogue, snapshots=(*older, padded)))
 
     def rpo(self, hours: float, *, ages: tuple[float, ...] = (1,), share: float = 0, **outlook: float) -> None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.catalogue import TIME_LABEL
 from etcd_dr.domain.snapshots.manifest import CompanionEntry, CompanionsFacts, StageFacts
 from etcd_dr.domain.snapshots.pin import Pin
@@ -31,7 +31,7 @@ def at(text: str) -> datetime:
 
 def changed(one: Snapshot, **fields: object) -> Snapshot:
     """Return the snapshot with other fields in its manifest."""
-    return replace(one, manifest=one.manifest.but(**fields))
+    return one.with_records(manifest=one.manifest.replace(**fields))
 
 
 def companions(*names: str, size_bytes: int = 1, stages: tuple[StageFacts, ...] = ()) -> CompanionsFacts:

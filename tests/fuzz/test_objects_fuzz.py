@@ -24,12 +24,13 @@ from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.domain.changes.change_log import MAX_PAYLOAD_BYTES, SegmentName, SegmentRecord
 from etcd_dr.domain.changes.payload import PayloadWriter, cut
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.objects.wal_replay import KeyStates, follow
 from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, rewritten
-from etcd_dr.domain.records import Digest, canonical_json, parse_record
+from etcd_dr.domain.records import canonical_json, parse_record
 from etcd_dr.domain.write_ahead_log import read_log_file, read_request
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError, SnapshotDamaged
 from etcd_dr.workflows.changes.read import read_segment
@@ -224,12 +225,12 @@ def test_a_payload_that_unpacks_to_far_more_is_given_up() -> None:
     world, packer = OneSegment(), zstandard.ZstdCompressor().compressobj()
     bomb = b"".join(packer.compress(bytes(1 << 20)) for _ in range(300)) + packer.flush()
     record = parse_record(SegmentRecord, world.whole.partition(b"\n")[0], subject="segment")
-    record = record.but(stored_size_bytes=len(bomb), stored_digest=Digest.of_sha256(hashlib.sha256(bomb).digest()))
+    record = record.replace(stored_size_bytes=len(bomb), stored_digest=Digest.of_sha256(hashlib.sha256(bomb).digest()))
 
     for claimed in (1000, 200 << 20, 1 << 60):
         tracemalloc.start()
         with pytest.raises(EtcdDrError):
-            world.read(canonical_json(record.but(plain_size_bytes=claimed)) + b"\n" + bomb)
+            world.read(canonical_json(record.replace(plain_size_bytes=claimed)) + b"\n" + bomb)
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
         assert peak < SLICE_BYTES + 2 * min(claimed, MAX_PAYLOAD_BYTES)

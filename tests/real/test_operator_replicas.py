@@ -176,7 +176,7 @@ def test_api_server_hangs_and_scheduled_slots_go_on_once_each(rig: Rig, s3_serve
     a.wait_for(lambda: rig.stored()[-1]["fencing"] is not None, "a slot under a lease", seconds=220, every=2)
     assert (led(a) + led(b), survives(a), survives(b), a.stop(), b.stop()) == (1, False, False, 0, 0)
 
-    manifests, decisions = rig.stored(), [SlotDecision.read(each) for each in rig.stored("decision.json")]
+    manifests, decisions = rig.stored(), [SlotDecision.model_validate(each) for each in rig.stored("decision.json")]
     assert sorted(each.manifest.id for each in decisions) == sorted(each["id"] for each in manifests), "one for a slot"
     assert len(a.of("snapshot.committed")) + len(b.of("snapshot.committed")) == len(manifests)
     # A snapshot that came late for its slot is one for the slot after it, too, if that had begun.

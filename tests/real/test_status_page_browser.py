@@ -244,9 +244,9 @@ def test_report_of_a_troubled_month_fits_a_phone_and_two_sheets_of_paper(browser
     hours = [n for n in range(745) if n % 48 not in range(5, 12)]
     taken = [snapshot(month.begin + n * hour, state="damaged" if n % 48 == 30 else "proven") for n in hours]
     passed = drilled(taken[0], seconds=1000).proofs[-1]
-    failed = passed.but(result=ProofResult.FAILED, detail="etcd 3.5.30 does not run on it: panic: freepages " * 5)
+    failed = passed.replace(result=ProofResult.FAILED, detail="etcd 3.5.30 does not run on it: panic: freepages " * 5)
     drills = tuple(
-        (str(taken[0].id), (passed if n % 6 else failed).but(at=month.begin + 24 * n * hour)) for n in range(31)
+        (str(taken[0].id), (passed if n % 6 else failed).replace(at=month.begin + 24 * n * hour)) for n in range(31)
     )
     facts = MonthFacts(month=month, now=month.end, catalogue=catalogue_of(*taken), drills=drills)
     report = judge_month(facts, ReportTerms(objectives=Objectives(rpo=2 * hour, rto=hour / 4)))

@@ -282,13 +282,13 @@ class AssessmentWorld(World):
             )
             for m in (member.row for member in self.cluster.members)
         )
-        manifest = kept.manifest.but(
+        manifest = kept.manifest.replace(
             topology=topology,
-            source=kept.manifest.source.but(etcd_version=etcd_version),
-            database=kept.manifest.database.but(size_bytes=size_bytes, total_size_bytes=size_bytes),
+            source=kept.manifest.source.replace(etcd_version=etcd_version),
+            database=kept.manifest.database.replace(size_bytes=size_bytes, total_size_bytes=size_bytes),
             trailer_digest=kept.manifest.plain_digest,
         )
-        self.plant(replace(kept, manifest=manifest), data=b"data")
+        self.plant(kept.with_records(manifest=manifest), data=b"data")
         self.meanings[f"S{1 + sum(name.startswith('S') for name in self.meanings)}"] = str(kept.id)
         return str(kept.id)
 

@@ -102,7 +102,7 @@ class JudgedWorld(OperatorWorld):
         self.store.fail("list", StoreUnreachable("no route to host"), times=999)
 
     def close_secrets(self) -> None:
-        changed = self.snapshot.manifest.but(key_files=(KeyFileTrial(name="m1/enc.yaml", tried=5, opened=0),))
+        changed = self.snapshot.manifest.replace(key_files=(KeyFileTrial(name="m1/enc.yaml", tried=5, opened=0),))
         self.store.plant(self.layout.manifest(self.snapshot.id), canonical_json(changed))
 
     def close_changes(self) -> None:

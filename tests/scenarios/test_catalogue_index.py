@@ -12,10 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.columns import Columns, packed
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.manifest import UNTOLD, Manifest
+from etcd_dr.domain.snapshots.index import IndexBlock, IndexEntry
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -242,17 +241,33 @@ def test_commands_that_change_snapshots_write_it_and_verify_reads_every_record(w
         assert world.old[3].manifest.id in str(cli("snapshot", *words, "-o", "json").document["unreadable"])
 
 
-def test_columns_give_the_records_back_and_name_one_that_is_damaged(world: Indexed) -> None:
-    taken = world.take().snapshot.manifest
-    zoned = taken.but(taken_at=taken.taken_at.replace(tzinfo=timezone(timedelta(hours=2))), previous=UNTOLD, usage=None)
-    written = [taken, zoned, snapshot("2026-08-20").manifest]
-    columns = [*packed(Manifest, written)]
+def index_block(*snapshots):
+    rows = [(IndexEntry("listing", one.summary, "", "", False, ()), one.records.load()) for one in snapshots]
+    return IndexBlock.of(rows, subject="index")
 
-    read = [*map(Columns(Manifest, columns, rows=3, subject="").record, range(3))]
+
+def test_block_returns_identical_records(world: Indexed) -> None:
+    taken = world.take().snapshot
+    local_time = taken.taken_at.replace(tzinfo=timezone(timedelta(hours=2)))
+    unusual = taken.manifest.replace(taken_at=local_time, usage=None, labels={"note": "two\nlines"})
+    written = [taken, taken.with_records(manifest=unusual), snapshot("2026-08-20")]
+    block = index_block(*written)
+
+    read = [block.snapshot(row, original.vouching) for row, original in enumerate(written)]
 
     assert read == written
-    assert [*map(canonical_json, read)] == [*map(canonical_json, written)]
-    assert [each.but(reason="other").previous is UNTOLD for each in read] == [False, True, True]
-    for damaged in (b"", zlib.compress(b"[[7],[3]]"), zlib.compress(b"[[],[-4]]"), zlib.compress(b"{}")):
-        with pytest.raises(ManifestInvalid, match="column id is damaged"):
-            _ = Columns(Manifest, [b"", damaged], rows=3, subject="").record(0).id
+    assert [one.summary for one in read] == [one.summary for one in written]
+    assert [canonical_json(one.manifest) for one in read] == [canonical_json(one.manifest) for one in written]
+    assert [Snapshot.of(one.manifest).summary.previous for one in read] == [(), (), None]
+
+
+@pytest.mark.parametrize("damage", [b"", b"not zlib", zlib.compress(b"[[7]]"), zlib.compress(b"{}")])
+def test_damaged_block_is_reported(damage) -> None:
+    original = snapshot("2026-08-20")
+    block = index_block(original)
+    damaged_records = IndexBlock(block.sizes, block.body[: block.sizes.entries_bytes] + damage, subject="index")
+
+    with pytest.raises(ManifestInvalid, match="a block is damaged"):
+        IndexBlock(block.sizes, damage, subject="index")
+    with pytest.raises(ManifestInvalid, match="a block is damaged"):
+        damaged_records.snapshot(0, original.vouching).records.load()

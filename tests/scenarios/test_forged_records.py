@@ -15,7 +15,7 @@ from typing import Any, cast
 import pytest
 
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
-from etcd_dr.domain.records import as_json, canonical_json
+from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.signatures import NOT_ASKED, Standing
 from etcd_dr.domain.snapshots.catalogue import Attestation, NewestSnapshots
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot
@@ -92,7 +92,7 @@ class OpenBucket(Bucket):
     def forge_chain(self) -> None:
         first = self._forged_as_the_owners()
         self.forge(at="2026-08-20T07:00:00Z", keys=91)
-        self.edit("forged", previous=[as_json(first)])
+        self.edit("forged", previous=[first.model_dump(mode="json")])
 
     def explain_loss(self, *, of: str, by: str) -> None:
         """Put the line of a removal in the place of the middle one's."""
@@ -102,7 +102,7 @@ class OpenBucket(Bucket):
 
     def prove(self, which: str, result: str, *, minutes: int, by: str = "owner") -> None:
         at = datetime.now(UTC) + timedelta(minutes=minutes)  # after those that were made with the bucket
-        proof = snapshot(at).newest_proofs[ProofLevel.INTACT].but(result=ProofResult(result))
+        proof = snapshot(at).newest_proofs[ProofLevel.INTACT].replace(result=ProofResult(result))
         key = f"{LAYOUT.proofs(self.id_of(which))}{ProofName(proof.level, at, '0' * 12)}"
         self.archive(signing=getattr(self, by, None)).write(key, proof)
 
@@ -271,7 +271,7 @@ def test_pin_of_a_stranger_keeps_a_snapshot_and_raises_no_alarm(bucket: OpenBuck
 
     [oldest, *_] = bucket.catalogue().snapshots
 
-    assert oldest.pin == pin.but(fall=None)
+    assert oldest.pin == pin.replace(fall=None)
 
 
 PAGE = Path(__file__).parents[2] / "docs/how-to/restore-without-etcd-dr.md"

@@ -19,7 +19,7 @@ from zstandard import compress as zstd
 
 from etcd_dr import errors
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.selection import parse_moment, select
@@ -268,7 +268,7 @@ def test_object_of_the_store_is_imported_and_stays(world: ImportWorld, key: str,
 def test_members_that_the_cluster_never_had_are_a_warning(world: ImportWorld) -> None:
     """The cluster id is not in the file, so this is the only hint at a file from elsewhere."""
     stranger = TopologyMember(id="1", name="z9", peer_urls=("https://z9.example:2380",), client_urls=())
-    world.plant(Snapshot(snapshot("2026-08-19").manifest.but(topology=(stranger,))))
+    world.plant(Snapshot.of(snapshot("2026-08-19").manifest.replace(topology=(stranger,))))
 
     assert any("(m1)" in each and "different cluster" in each for each in world.import_file(world.file()).warnings)
 

@@ -120,7 +120,7 @@ class KitWorld(World):
 
     def try_key_file(self, *, opened: int) -> None:
         trial = KeyFileTrial(name="cp1/etc/kubernetes/enc/enc.yaml", tried=5, opened=opened)
-        changed = self.snapshot.manifest.but(key_files=(trial,))
+        changed = self.snapshot.manifest.replace(key_files=(trial,))
         self.store.plant(self.layout.manifest(self.snapshot.id), canonical_json(changed))
 
     def leave_lock(self) -> None:

@@ -91,8 +91,8 @@ def test_a_copied_or_missing_segment_makes_no_file(world: RecordedWorld) -> None
 def test_a_damaged_snapshot_says_nothing_against_a_moment(world: RecordedWorld) -> None:
     """What a corrupt member had at a revision is not what the cluster had."""
     moment, later = world.moment(AtRevision(world.deleted)), world.take().snapshot
-    hashed = later.manifest.database.but(hash_kv=HashKv(1, world.deleted, -1))
-    other = replace(later, manifest=later.manifest.but(database=hashed))
+    hashed = later.manifest.database.replace(hash_kv=HashKv(1, world.deleted, -1))
+    other = later.with_records(manifest=later.manifest.replace(database=hashed))
 
     with pytest.raises(SnapshotDamaged, match="HashKV"):
         world.build(moment, known=(other,))

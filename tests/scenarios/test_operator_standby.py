@@ -77,7 +77,7 @@ def test_standby_reports_a_drill(world: ReplicaWorld) -> None:
     world["a"].look()
     world.pass_seconds(TWO_RENEWALS_SECONDS)
     [snapshot] = world.catalogue.snapshots
-    proof = snapshot.proofs[-1].but(level=ProofLevel.RESTORABLE, at=world.clock.now())
+    proof = snapshot.proofs[-1].replace(level=ProofLevel.RESTORABLE, at=world.clock.now())
 
     record_proofs(world.archive, snapshot.id, [proof])
     world["a"].controller.refresh()

@@ -74,7 +74,7 @@ def test_silent_kubelet_and_webhook_that_leads_nowhere_are_named_with_their_reme
 
 
 def test_webhook_that_keeps_new_objects_out_is_named_by_the_step_that_fails(world: RecoveryWorld) -> None:
-    world.kubernetes.closed_webhooks = (WEBHOOK.but(is_missing=False),)
+    world.kubernetes.closed_webhooks = (WEBHOOK.replace(is_missing=False),)
     world.kubernetes.refuses = 'Internal error occurred: failed calling webhook "a.example"'
 
     failed = world.fail()

@@ -48,7 +48,9 @@ def report_of(world: World, month: Month) -> MonthlyReport:
 
 def drilled_on(at: str, *, seconds: float, result: ProofResult = ProofResult.PASSED) -> Snapshot:
     *proofs, drill = drilled(PLAIN, seconds=seconds).proofs
-    return Snapshot(PLAIN.manifest, (*proofs, drill.but(at=moment(at), result=result, detail="it does not start")))
+    return Snapshot.of(
+        PLAIN.manifest, (*proofs, drill.replace(at=moment(at), result=result, detail="it does not start"))
+    )
 
 
 def test_gaps_are_known_from_end_to_end_and_counted_for_what_lies_in_the_month() -> None:
@@ -126,7 +128,9 @@ def test_time_before_removals_left_a_record_is_no_gap() -> None:
 def test_what_a_bucket_says_is_text_on_the_page_and_in_the_document() -> None:
     """Whoever may write to it writes no markup into what an auditor reads."""
     world, hostile = hourly("2026-10-14 20:00", "2026-10-15 00:00"), "<script>alert(1)</script>\x1b[2J\u202e"
-    world.plant(Snapshot(PLAIN.manifest.but(source=PLAIN.manifest.source.but(etcd_version=hostile)), PLAIN.proofs))
+    world.plant(
+        Snapshot.of(PLAIN.manifest.replace(source=PLAIN.manifest.source.replace(etcd_version=hostile)), PLAIN.proofs)
+    )
 
     report = report_of(world, Month(2026, 10))
     page = render_report(report, ORIGIN, file="report.html")

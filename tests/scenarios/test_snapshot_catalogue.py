@@ -198,7 +198,7 @@ def test_snapshot_deleted_while_reading_is_left_out(world: KeptWorld) -> None:
 
 
 def prove(world: KeptWorld, one: Snapshot, result: str, when: str, token: str = "0" * 12) -> None:
-    proof = one.newest_proofs[ProofLevel.STORED].but(at=at(when), result=ProofResult(result))
+    proof = one.newest_proofs[ProofLevel.STORED].replace(at=at(when), result=ProofResult(result))
     world.store.plant(f"{world.layout.proofs(one.id)}{ProofName(proof.level, proof.at, token)}", canonical_json(proof))
 
 
@@ -250,7 +250,7 @@ def test_proofs_that_the_manifest_holds_spare_a_reader_their_bytes_and_no_more(w
     assert (known.is_proven, [each for how, each in world.store.calls if how == "get"]) == (True, [key])
 
     copies = {name: {"version": 1, "level": "notarised"} for name in known.manifest.proofs_at_commit}
-    world.store.plant(key, canonical_json(known.manifest.but(proofs_at_commit=copies)))
+    world.store.plant(key, canonical_json(known.manifest.replace(proofs_at_commit=copies)))
     assert world.catalogue.snapshots[0].proofs == known.proofs
 
     world.store.plant(key, canonical_json(known.manifest))

@@ -12,7 +12,7 @@ import pytest
 from etcd_dr import boltdb
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import Busy, Cancelled

@@ -106,7 +106,7 @@ def test_number_of_the_manifest_that_the_database_contradicts_is_found(
     world: SnapshotWorld, taken: Snapshot, field: str
 ) -> None:
     """The size bounds what is unpacked; a database beyond it is a contradiction, not a full disk."""
-    outcome = world.verify(changed(taken, database=taken.manifest.database.but(**{field: 4711})))
+    outcome = world.verify(changed(taken, database=taken.manifest.database.replace(**{field: 4711})))
 
     assert (results(outcome), outcome.is_damaged) == ("stored:passed intact:failed", True)
     assert field == "size_bytes" or any(each.startswith(f"manifest.{field}") for each in outcome.proofs[-1].findings)
@@ -135,9 +135,9 @@ def test_what_is_no_damage(
 
 
 def test_unknown_stage_and_hostile_ids_in_a_manifest_damage_nothing(world: SnapshotWorld, taken: Snapshot) -> None:
-    stages, source = taken.manifest.stages, taken.manifest.source.but(cluster_id="not hex", member_id="z" * 100)
+    stages, source = taken.manifest.stages, taken.manifest.source.replace(cluster_id="not hex", member_id="z" * 100)
 
-    newer = world.verify(changed(taken, stages=(*stages, stages[0].but(name="brotli"))))
+    newer = world.verify(changed(taken, stages=(*stages, stages[0].replace(name="brotli"))))
     hostile = world.verify(changed(taken, source=source), up_to=ProofLevel.CONSISTENT, live=True)
 
     assert (newer.is_damaged, newer.not_made[0].code) == (False, UnsupportedFormat.code)
@@ -176,7 +176,7 @@ def test_what_an_older_snapshot_expects_is_found_by_a_verification(world: Snapsh
     """Its manifest has no word of it. Each new proof has: of several, a catalogue reads only the newest."""
     world.share(replace(world.database, users={"root": fake_hash("before")}))
     taken = world.take().snapshot
-    older = replace(taken, manifest=taken.manifest.but(expects=None))
+    older = taken.with_records(manifest=taken.manifest.replace(expects=None))
 
     first = world.verify(older).snapshot
     second = world.verify(first).snapshot

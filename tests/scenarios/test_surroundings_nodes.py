@@ -118,7 +118,7 @@ class KubernetesNodes(World):
 
     def save_as_an_older_release(self) -> None:
         self.save()
-        self.snapshot = Snapshot(self.snapshot.manifest.but(expects=None), self.snapshot.proofs)
+        self.snapshot = Snapshot.of(self.snapshot.manifest.replace(expects=None), self.snapshot.proofs)
 
     def compare(self) -> tuple[Difference, ...]:
         """Return what plans, drills, readiness and kits say of the snapshot."""

@@ -82,7 +82,7 @@ class WatchWorld(World):
 
     def restart(self, **settings: object) -> None:
         """Forget everything that a new process would not know."""
-        self.target = self.target.but(**settings)
+        self.target = self.target.replace(**settings)
         files = WatchedFiles(self.other, prefix="rke2", may_grow=True)
         self.store = WatchedStore(self.own, files, self.layout)
         self.board = StatusBoard([first_state(self.target, now=self.clock.now(), reading_interval=HOUR / 12)])

@@ -109,7 +109,7 @@ def test_cluster_is_known_by_its_content(
     outcome = world.take(accept_new_cluster_id=bool(why_not))
     again = world.take()
 
-    marker = ClusterMarker.read(json.loads(world.store.body(world.layout.marker)))
+    marker = ClusterMarker.model_validate(json.loads(world.store.body(world.layout.marker)))
     assert marker.etcd_cluster_ids[-1] == f"{world.cluster.cluster_id:x}"
     told = [event.fields["same_as"] for event in world.events.of("prefix.claimed")][1:]
     assert bool(told and told[0]) == bool(cluster_id and not why_not)
@@ -142,7 +142,7 @@ def test_snapshot_of_an_earlier_release_is_opened_where_that_is_possible(
     """Its manifest has nothing noted down. Where it cannot be opened, a person brings the key, or decides."""
     taken = world.take().snapshot.manifest
     key = world.layout.manifest(taken.snapshot_id)
-    world.store.plant(key, canonical_json(taken.but(expects=None)))
+    world.store.plant(key, canonical_json(taken.replace(expects=None)))
     world.share(change(world.database))
     world.cluster.cluster_id = NEW_ID
     if can_open:
@@ -167,13 +167,13 @@ def test_manifest_tells_no_key_and_confirms_no_guess(world: World) -> None:
     assert 16 <= len(content.records) <= 32
     assert {len(noted.split(":")[1]) for noted in content.records} == {2}
     assert "pod" not in canonical_json(content).decode()
-    assert Manifest.read(json.loads(canonical_json(manifest))) == manifest
+    assert Manifest.model_validate(json.loads(canonical_json(manifest))) == manifest
 
 
 def test_first_snapshot_claims_the_prefix_and_the_first_one_with_a_key_signs_the_claim(world: World) -> None:
     """An event says so, and the save after that finds nothing to do."""
     world.take()
-    marker = ClusterMarker.read(json.loads(world.store.body(world.layout.marker)))
+    marker = ClusterMarker.model_validate(json.loads(world.store.body(world.layout.marker)))
     trust_owner(world)
 
     for _ in range(2):

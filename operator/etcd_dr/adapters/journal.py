@@ -25,7 +25,8 @@ from typing import TypeVar
 from etcd_dr.adapters import local_files
 from etcd_dr.adapters.early_copies import copied_early
 from etcd_dr.adapters.local_files import PartFiles, make_directory, put_new, put_over
-from etcd_dr.domain.records import Digest, canonical_json
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import (
     JournalEntry,
     checked_entries,

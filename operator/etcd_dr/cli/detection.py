@@ -145,7 +145,7 @@ def _report(run: Run, discovery: Discovery, target: Target) -> Target:
     line = f"detected etcd as {setup.description} on {count(len(discovery.nodes), 'node')}: {names}"
     run.note(plain(f"{line}{_certificate_text(target.etcd)}"))
     local: NodeSetup | None = next((node.setup for node in discovery.nodes if node.is_local), None)
-    return target.but(local_setup=local)
+    return target.replace(local_setup=local)
 
 
 def _certificate_text(etcd: EtcdSection | None) -> str:

@@ -233,7 +233,7 @@ def report(run: Run, options: Report) -> int:
     refused: list[tuple[str, EtcdDrError]] = []
     clusters = _clusters(run)
     for name in clusters:
-        one = Run(run.options.but(cluster=name), run.process)
+        one = Run(run.options.replace(cluster=name), run.process)
         try:
             with open_place(one) as place:
                 written.append(_write(one, place, which, options.to.absolute(), overwrite=options.overwrite))
@@ -455,7 +455,7 @@ def _kit_facts(place: Place) -> KitFacts:
 
 def check(run: Run, options: commands.KitCheck) -> int:
     kit = options.directory.absolute()
-    checks = list(_kit_checks(Run(run.options.but(config=kit / CONFIG_NAME), run.process, run.cleanup), kit))
+    checks = list(_kit_checks(Run(run.options.replace(config=kit / CONFIG_NAME), run.process, run.cleanup), kit))
     result = worst(checks)
     status, verdict = _VERDICTS[result]
     if result is KitResult.WARNING and any(each.name == NODES_CHECK and each.result is result for each in checks):

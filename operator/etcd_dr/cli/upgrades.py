@@ -255,7 +255,7 @@ def _named(run: Run, said: str, opened: ExitStack, context: Context) -> Surveyed
     place = opened.enter_context(open_place(run, context))
     snapshot = choose(run, usable_catalogue(place, None), parse_choice(Meant(snapshot=said)))
     tools = place.ports
-    scratch = opened.enter_context(tools.scratch.create(expected_bytes=snapshot.manifest.database.size_bytes))
+    scratch = opened.enter_context(tools.scratch.create(expected_bytes=snapshot.summary.database_bytes))
     decoded = decode_stored(place.archive, snapshot.manifest, scratch.append, decoder=tools.decoder)
     if (problem := decoded.problem(snapshot.manifest)) is not None:
         raise problem

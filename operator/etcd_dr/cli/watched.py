@@ -129,9 +129,9 @@ def _target(run: Run, place: str | None, opened: ExitStack) -> tuple[Target, boo
     is_kept = run.options.store is not None
     if not is_kept:
         forgotten = opened.enter_context(tempfile.TemporaryDirectory(prefix="etcd-dr-watch-", dir=base.scratch_dir))
-        base = base.but(store=parse_store_url(forgotten), store_doubt=None, folder_of=None, trust=None)
+        base = base.replace(store=parse_store_url(forgotten), store_doubt=None, folder_of=None, trust=None)
     watched = WatchSection(store=said.section.name)
-    return base.but(name=base.name or NAME_FOR_THE_FIRST, watch=watched, watched_store=said.section), is_kept
+    return base.replace(name=base.name or NAME_FOR_THE_FIRST, watch=watched, watched_store=said.section), is_kept
 
 
 def _configured(run: Run) -> Target:
@@ -143,7 +143,7 @@ def _configured(run: Run) -> Target:
             next_step=hint("Specify the cluster:", ShellCommand(f"etcd-dr watch --cluster {watched[0]}")),
         )
     if run.options.cluster is None:
-        run = replace(run, options=run.options.but(cluster=watched[0]), _read={})
+        run = replace(run, options=run.options.replace(cluster=watched[0]), _read={})
     target = run.target()
     if target.watch is None:
         raise UsageError(
@@ -355,7 +355,7 @@ def _row(each: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
     if isinstance(each, BadFile):
         return taken, old, "", "", "", (each.fault, "doubtful" if each.may_be_good else "bad"), each.name
     database = each.manifest.database
-    watched = each.manifest.watched
+    watched = each.summary.watched
     name = watched.name if watched is not None else str(each.id)
     return taken, old, database.revision, database.live_keys, size(database.size_bytes), proven_word(each), name
 
@@ -365,7 +365,7 @@ def _notes(found: _Watched) -> Iterator[str]:
     good = found.outcome.catalogue.newest_proven
     if ledger.server_token is not None and ledger.server_token.fits:
         yield "the server token matches the newest good backup"
-    if good is not None and good.manifest.labels.get(TIME_LABEL) == "present":
+    if good is not None and good.summary.labels.get(TIME_LABEL) == "present":
         yield hint(
             "the newest good backup is dated in the future, so its age is an estimate. Check the clock on this "
             "machine and on the machine that took the backup:",

@@ -101,10 +101,10 @@ def resolve_target(config: Config | None, said: Said, environment: Mapping[str, 
         talos = {"config_file": talosconfig}
     if talos or target.talos is not None:
         target = _with_talos(target, talos, flags)
-    target = target.but(etcd_notes=(*target.etcd_notes, *_trust_notes(target, flags)))
+    target = target.replace(etcd_notes=(*target.etcd_notes, *_trust_notes(target, flags)))
     target = _with_store(target, config, said, environment)
     if target.store is not None and target.store.note:
-        target = target.but(notes=(*target.notes, target.store.note))
+        target = target.replace(notes=(*target.notes, target.store.note))
     if target.chart_secrets is not None:
         target = _with_credentials_check(target, config, environment)
     return _with_keys(_with_ssh(target, said), said)
@@ -149,23 +149,23 @@ def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Tar
         )
     ]
     target = _settings(config, name=None, store=config.stores[0] if len(config.stores) == 1 else None)
-    return target.but(notes=tuple(notes) if names else ())
+    return target.replace(notes=tuple(notes) if names else ())
 
 
 def _of_cluster(config: Config, cluster: ClusterSection) -> Target:
-    target = _settings(config, name=cluster.name, store=config.store_of(cluster)).but(**_shared_with(cluster))
+    target = _settings(config, name=cluster.name, store=config.store_of(cluster)).replace(**_shared_with(cluster))
     target = _in_pods(target)
     if cluster.watch is None:
         return target
     drill = cluster.drill
     if cluster.watch.drill is not None:
         drill = drill.model_copy(update={"cron": cluster.watch.drill})
-    return target.but(watched_store=config.store(cluster.watch.store), drill=drill)
+    return target.replace(watched_store=config.store(cluster.watch.store), drill=drill)
 
 
 def _settings(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
     target = Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_with(config))
-    return target.but(chart_secrets=config.chart_secrets)
+    return target.replace(chart_secrets=config.chart_secrets)
 
 
 def _shared_with(section: Config | ClusterSection) -> dict[str, Any]:
@@ -208,7 +208,7 @@ def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
             next_step=f"Specify either {blame.subject} or the cluster name, not both.",
         )
     return _in_pods(
-        target.but(control_plane=ControlPlaneSection(platform="pods", pods=_section(PodsSection, keys, blame)))
+        target.replace(control_plane=ControlPlaneSection(platform="pods", pods=_section(PodsSection, keys, blame)))
     )
 
 
@@ -219,7 +219,7 @@ def _in_pods(target: Target) -> Target:
     from etcd_dr.config.connections import EtcdInPods  # noqa: PLC0415 - a command loads what it uses
 
     said = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
-    return target.but(etcd=EtcdInPods(**said, pods=pods))
+    return target.replace(etcd=EtcdInPods(**said, pods=pods))
 
 
 def _timeout(text: str) -> timedelta:
@@ -317,7 +317,7 @@ def _from_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]) 
             f"{for_count(len(unknown), 'an unsupported environment variable', 'unsupported environment variables')}: "
             f"{', '.join(unknown)}"
         )
-    return _with_etcd(target, said, blame).but(etcd_notes=tuple(notes), discovery=_discovery(said, flags))
+    return _with_etcd(target, said, blame).replace(etcd_notes=tuple(notes), discovery=_discovery(said, flags))
 
 
 def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str], *, by_command_line: bool) -> Target:
@@ -345,7 +345,7 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
                 "--endpoints overrides all configured endpoints, but these settings from the configuration still "
                 f"apply: {', '.join(kept)}"
             )
-    return target.but(etcd_notes=tuple(notes), discovery=_discovery(flags, flags))
+    return target.replace(etcd_notes=tuple(notes), discovery=_discovery(flags, flags))
 
 
 def _counts_anyway(name: str, environment: Mapping[str, str], etcd: EtcdSection | None) -> bool:
@@ -382,7 +382,7 @@ def _with_etcd(target: Target, said: Layer, blame: ConfigError | UsageError) -> 
     from etcd_dr.config.connections import EtcdSection  # noqa: PLC0415 - a command loads what it uses
 
     if "command_timeout" in said or "dial_timeout" in said:
-        target = target.but(health=_patient(target.health, "timeout", said))
+        target = target.replace(health=_patient(target.health, "timeout", said))
     after = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
     after |= {name: said[name] for name in _SECTION_KEYS if name in said}
     if "endpoints" in said:
@@ -401,7 +401,7 @@ def _with_etcd(target: Target, said: Layer, blame: ConfigError | UsageError) -> 
             "age identity with --identity FILE."
         )
     etcd = _patient(_section(EtcdSection, after, blame, next_step), "request_timeout", said)
-    return _in_pods(target.but(etcd=etcd, password=said.get("password", target.password)))
+    return _in_pods(target.replace(etcd=etcd, password=said.get("password", target.password)))
 
 
 def _with_talos(target: Target, said: Mapping[str, object], flags: Layer) -> Target:
@@ -412,7 +412,7 @@ def _with_talos(target: Target, said: Mapping[str, object], flags: Layer) -> Tar
     if talos is None or said:
         before = talos.model_dump(exclude_unset=True) if talos is not None else {}
         talos = _section(TalosSection, {**before, **said}, UsageError("", subject="the command line"))
-    return target.but(talos=_patient(talos, "request_timeout", flags))
+    return target.replace(talos=_patient(talos, "request_timeout", flags))
 
 
 def _section(
@@ -468,7 +468,7 @@ def _with_store(target: Target, config: Config | None, said: Said, environment: 
         kind = UsageError if said_by == "--store" else ConfigError
         raise kind(str(error), subject=said_by) from error
     doubt = StoreMisconfigured(found.doubt, subject=f"{said_by} {text}", next_step=found.next_step)
-    return target.but(
+    return target.replace(
         store=found.section,
         store_doubt=doubt if found.doubt else None,
         folder_of=found.folder_of,
@@ -486,7 +486,7 @@ def _with_credentials_check(target: Target, config: Config | None, environment: 
         return target
     if store.s3 is None or store.s3.credential_paths or store.s3.profile or has_aws_credentials(environment):
         return target
-    return target.but(store_doubt=secrets.missing_store_credentials())
+    return target.replace(store_doubt=secrets.missing_store_credentials())
 
 
 def _with_ssh(target: Target, said: Said) -> Target:
@@ -509,9 +509,9 @@ def _with_ssh(target: Target, said: Said) -> Target:
     ssh = _section(SshSection, settings, UsageError("", subject="--ssh-user"))
     nodes = _parse_ssh_nodes(said.get("ssh_node", ()))
     if plane is None:
-        return target.but(ssh=ssh, ssh_nodes=nodes)
+        return target.replace(ssh=ssh, ssh_nodes=nodes)
     named = tuple(node if node.name else _named_like(node, plane.nodes) for node in nodes)
-    return target.but(control_plane=plane.model_copy(update={"ssh": ssh, "nodes": named or plane.nodes}))
+    return target.replace(control_plane=plane.model_copy(update={"ssh": ssh, "nodes": named or plane.nodes}))
 
 
 def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
@@ -551,11 +551,11 @@ def _named_like(node: NodeSection, configured: Iterable[NodeSection]) -> NodeSec
 def _with_keys(target: Target, said: Said) -> Target:
     """Return the target with the keys that the command line names: what opens and encrypts snapshots, and who signs them."""
     if said.keys() & {"recipient", "recipients_file", "identity", "no_encryption"}:
-        target = target.but(encryption=_encryption_with(target.encryption, said))
+        target = target.replace(encryption=_encryption_with(target.encryption, said))
     if said.keys() & {"signer", "signing_key"}:
         from etcd_dr.config.model import TrustSection  # noqa: PLC0415 - a command loads what it uses
 
-        target = target.but(trust=(target.trust or TrustSection()).model_copy(update=_trust(said)))
+        target = target.replace(trust=(target.trust or TrustSection()).model_copy(update=_trust(said)))
     return target
 
 

@@ -138,7 +138,7 @@ class Target:
     scratch_memory_bytes: int = 1 << 30
     upload_grace: timedelta = timedelta(hours=24)
 
-    def but(self, **changes: object) -> Self:
+    def replace(self, **changes: object) -> Self:
         """Return it with these changes, as `replace` does, which would make every section."""
         return type(self)(**(vars(self) | changes))
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Literal
 
+from pydantic import AwareDatetime
+
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.text import is_ahead, size
 
@@ -17,7 +19,7 @@ class Defragmentation(StoredRecord):
     member: str
     member_id: str
     by: str
-    begun_at: datetime
+    begun_at: AwareDatetime
     seconds: float
     """How long the member was blocked. For a running defragmentation, how long other work waits for it."""
     before_bytes: int

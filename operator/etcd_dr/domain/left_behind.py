@@ -18,7 +18,9 @@ import re
 from collections.abc import Iterable
 from typing import Annotated, Any
 
-from etcd_dr.domain.records import Checked, StoredRecord
+from pydantic import BeforeValidator
+
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.hints import ShellCommand, hint
 
 MOST = 20
@@ -66,7 +68,7 @@ class ClosedWebhook(StoredRecord):
 class KubernetesLeft(StoredRecord):
     """What a Kubernetes database has that may be gone."""
 
-    addresses: Annotated[tuple[str, ...], Checked(_address_keys, is_first=True)] = ()
+    addresses: Annotated[tuple[str, ...], BeforeValidator(_address_keys)] = ()
     """The keys of API server addresses that have no lease and therefore do not expire."""
     nodes: tuple[KeptNode, ...] = ()
     """The control-plane nodes."""

@@ -17,7 +17,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from etcd_dr.domain.object_keys import BUILT_IN_FOLDERS, USUAL_PREFIXES, kind_and_namespace
-from etcd_dr.domain.records import Count, StoredRecord
 from etcd_dr.domain.text import size
 from etcd_dr.hints import ShellCommand, hint
 
@@ -93,19 +92,25 @@ class UsageTable:
         return (what, where)[: len(self.headings)]
 
 
-class StoredUsage(StoredRecord):
+@dataclass(frozen=True, kw_only=True)
+class StoredUsage:
     """The largest key prefixes of a database."""
 
+    # `Manifest` validates these fields. A dataclass keeps pydantic out of `snapshot status` and its worker processes.
     rows: tuple[str, ...]
     """One row for each prefix, in the form `<live keys> <their bytes> <old revisions> <their bytes> <prefix>`. A record
     counts toward the longest prefix that matches its key. The empty prefix has all remaining records."""
     etcd_prefixes: tuple[str, ...] = ()
     """The etcd prefixes of the Kubernetes clusters that appear in the rows."""
-    free_bytes: Count = 0
+    free_bytes: int = 0
     """The size of the free pages in the file."""
     has_names: bool = True
     """If false, the rows list only built-in Kubernetes kinds, because the snapshot is encrypted or is an external
     backup."""
+
+    def __post_init__(self) -> None:
+        if self.free_bytes < 0:
+            raise ValueError("must not have a negative free_bytes")
 
     @property
     def table(self) -> UsageTable | None:

@@ -383,7 +383,7 @@ class RecordingTurn:
         snapshot = self._wrong_at
         if snapshot is None:
             return None
-        compared = snapshot.manifest.changes
+        compared = snapshot.summary.changes
         catalogue = self._scope.state.catalogue
         agreed = [
             each.taken_at

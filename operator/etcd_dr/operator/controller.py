@@ -142,7 +142,7 @@ class ClusterController:
     def find_labelled(self, key: str, value: str) -> Snapshot | None:
         """Return the newest snapshot of the store whose manifest has the label. Raises StoreError."""
         found = self._scope.read_catalogue().everything  # without a key, what we take is not signed
-        return next((each for each in reversed(found) if each.manifest.labels.get(key) == value), None)
+        return next((each for each in reversed(found) if each.summary.labels.get(key) == value), None)
 
     def reverify(self) -> None:
         """Verify a share of the stored snapshots again, oldest proof first, and read the records of all."""
@@ -247,7 +247,7 @@ class WatchRuns:
             return order_of(scope.target)
         except FileUnreadable as error:
             log_failure(scope.context.events, "watch.token_unread", error, level="warning", **scope.labels)
-            return order_of(scope.target.but(watch=section.model_copy(update={"token_file": None})))
+            return order_of(scope.target.replace(watch=section.model_copy(update={"token_file": None})))
 
 
 class OutlookRuns:

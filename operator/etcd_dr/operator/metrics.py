@@ -515,7 +515,7 @@ GAUGES = (
         Row("snapshot_size_bytes", "database.size_bytes", "Uncompressed size of the latest snapshot."),
         Row(
             "snapshot_stored_size_bytes",
-            "newest.manifest.stored_size_bytes",
+            "newest.summary.stored_size_bytes",
             "Size of the latest snapshot in the store.",
         ),
     ),

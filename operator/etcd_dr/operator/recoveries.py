@@ -261,7 +261,7 @@ class _Turn(_Answering):
             self._run(has_word=move is Move.RUN)
 
     def _closed(self) -> RequestStatus:
-        answer = self._answer.but(plan=None, steps=(), progress="", next_step="")
+        answer = self._answer.replace(plan=None, steps=(), progress="", next_step="")
         return replace(recovery_status(RequestPhase.ABORTED, answer), finished_at=self._clock.now())
 
     def _assess(self) -> None:
@@ -287,7 +287,7 @@ class _Turn(_Answering):
             failure = Failure.of(as_ours(error))
             self.write(lambda now: blocked(now, self._answer, failure))
         else:
-            self.write(lambda now: awaiting_approval(now, self._answer.but(**planned(plan)), is_new=True))
+            self.write(lambda now: awaiting_approval(now, self._answer.replace(**planned(plan)), is_new=True))
 
     def _plan(self, session: Session) -> Plan:
         """Hold where that was said, look, and keep the plan. The answer gets what is known on the way."""
@@ -296,14 +296,14 @@ class _Turn(_Answering):
         _need_no_recovery(session)
         if self._spec.hold and session.control_plane is not None:
             session.control_plane.hold(stops_failing=True, deadline=_HOLD_SECONDS)
-            self._answer = self._answer.but(held=True)
+            self._answer = self._answer.replace(held=True)
             self.write(lambda _: recovery_status(RequestPhase.ASSESSING, self._answer))
             self.event(
                 "Held", "new pods of the StatefulSet are blocked by a scheduling gate; running pods are not affected"
             )
         look = session.look(choice)
         session.context.raise_if_cancelled()  # what was cut off has seen too little
-        self._answer = self._answer.but(**assessed(self.request, look.assessment, look.candidates))
+        self._answer = self._answer.replace(**assessed(self.request, look.assessment, look.candidates))
         try:
             plan = session.plan(look, choice.options)
         except NothingPossible as error:
@@ -326,7 +326,7 @@ class _Turn(_Answering):
             stays = ["the StatefulSet's pods cannot be scheduled until the current recovery finishes"]
         is_over = request.phase is not None and request.phase.is_final
         phase = request.phase if is_over and request.phase else RequestPhase.PENDING
-        answer = self._answer.but(held=False) if is_over else RecoveryAnswer()
+        answer = self._answer.replace(held=False) if is_over else RecoveryAnswer()
         status = replace(recovery_status(phase, answer), started_at=request.started_at, finished_at=request.finished_at)
         self.write(lambda _: status)
         told = stays[0] if stays else "the scheduling gate was removed from the StatefulSet's pod template"
@@ -338,7 +338,7 @@ class _Turn(_Answering):
             self._plan_anew("the status does not contain a plan")
             return
         said = {"approved": shown.digest, "retry": self._spec.retry, "abort": self._spec.abort}
-        self._answer = self._answer.having_seen(**said).but(next_step="")
+        self._answer = self._answer.having_seen(**said).replace(next_step="")
         self.claim(self._running())
         try:
             with self._open_session() as session:
@@ -377,7 +377,7 @@ class _Turn(_Answering):
                 f"the plan in the journal does not match the approved digest {digest}",
                 subject=f"recovery {recovery_id}",
             )
-        self._answer = self._answer.but(**progressed(plan, self._entries))
+        self._answer = self._answer.replace(**progressed(plan, self._entries))
         state = JournalProgress.of(self._entries).state
         on_entry = partial(self._show, plan)
         if not has_word and (entry := needs_word(self._entries)) is not None:
@@ -406,7 +406,7 @@ class _Turn(_Answering):
         """Show one entry of the journal; a recovery waits for no API, and goes on when its resource is deleted."""
         with self.lock, suppress(KubernetesError):
             self._entries.append(entry)
-            self._answer = self._answer.but(**progressed(plan, self._entries))
+            self._answer = self._answer.replace(**progressed(plan, self._entries))
             self.write(lambda _: self._running())
             if entry.kind in _STEP_EVENTS:
                 told = f"{entry.step}: {entry.detail or plan.step(entry.step).title}"
@@ -424,7 +424,7 @@ class _Turn(_Answering):
     def _end(self, outcome: RecoveryOutcome) -> None:
         is_finished = outcome.state is RecoveryState.FINISHED
         report = reported(outcome.report, outcome.warnings, is_finished=is_finished)
-        answer = self._answer.but(report=report, held=self._answer.held and not is_finished)
+        answer = self._answer.replace(report=report, held=self._answer.held and not is_finished)
         status = recovery_status(RequestPhase.COMPLETED if is_finished else RequestPhase.ABORTED, answer)
         self.write(lambda now: replace(status, started_at=now.started_at, finished_at=self._clock.now()))
 

@@ -206,7 +206,7 @@ class SegmentStorer(Loop):
                 for each in usable_bases(self._scope.read_catalogue())
                 if each.taken_at >= since
                 and revision_of(each) >= first.first - 1
-                and each.manifest.source.cluster_id in (None, first.cluster_id)  # Talos does not tell it
+                and each.summary.cluster_id in (None, first.cluster_id)  # Talos does not tell it
             ),
             None,
         )

@@ -340,7 +340,7 @@ class SnapshotRuns:
         objects.publish(outcome.snapshot, outcome.usage)
         scope.count("snapshot", result="unproven" if outcome.failed_proofs else "success")
         scope.metrics.observe("snapshot_duration_seconds", outcome.duration_seconds, **scope.labels)
-        scope.count("snapshot_stored_bytes", outcome.snapshot.manifest.stored_size_bytes)
+        scope.count("snapshot_stored_bytes", outcome.snapshot.summary.stored_size_bytes)
         for phase in outcome.phases:
             scope.count("snapshot_phase_seconds", phase.seconds, phase=phase.name)
         return outcome.snapshot
@@ -517,7 +517,7 @@ class DrillRuns:
         """Yield what keeps the plain copy of a snapshot, and where that will lie until this is left."""
         catalogue = self._scope.state.catalogue
         newest = catalogue.newest if catalogue else None
-        size_bytes = newest.manifest.database.size_bytes if newest else 0
+        size_bytes = newest.summary.database_bytes if newest else 0
         with ports.directories.open(expected_bytes=size_bytes) as directory:
             copies: list[Path] = []
 
@@ -536,7 +536,7 @@ class DrillRuns:
 
 def opens(ports: Toolset, snapshot: Snapshot) -> bool:
     """Whether what is stored of it can be decrypted here."""
-    return not snapshot.manifest.is_encrypted or ports.decoder.has_identities
+    return not snapshot.summary.is_encrypted or ports.decoder.has_identities
 
 
 def need_recorded(outcome: DrillOutcome | VerifyOutcome) -> None:

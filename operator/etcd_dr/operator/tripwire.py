@@ -172,8 +172,8 @@ class TripwireRuns:
         for snapshot in catalogue.snapshots:
             pin = snapshot.pin
             if pin is not None and pin.fall is not None and pin.fall.at == fall.at:
-                named = fall.but(namespaces=some_namespaces(objects.hit_hardest))
-                told = pin.but(fall=named)
+                named = fall.replace(namespaces=some_namespaces(objects.hit_hardest))
+                told = pin.replace(fall=named)
                 pin_snapshot(scope.archive, snapshot.id, told)
                 scope.read_catalogue()
 

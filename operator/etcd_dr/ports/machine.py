@@ -25,8 +25,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.errors import UsageError

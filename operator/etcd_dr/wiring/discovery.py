@@ -119,8 +119,8 @@ class ClusterDetector:
         """
         target = self._etcd_target(discovery)
         if target.etcd is not None and self._configured_endpoints and not adds_endpoints:
-            target = target.but(etcd=target.etcd.model_copy(update={"endpoints": self._configured_endpoints}))
-        return target.but(control_plane=self._control_plane(discovery.nodes))
+            target = target.replace(etcd=target.etcd.model_copy(update={"endpoints": self._configured_endpoints}))
+        return target.replace(control_plane=self._control_plane(discovery.nodes))
 
     def unreachable_endpoints(self, nodes: Sequence[DiscoveredNode]) -> list[str]:
         """Return the client URLs of inspected nodes that can be reached neither directly nor through ssh."""
@@ -147,7 +147,7 @@ class ClusterDetector:
                 settings["cacert"] = tls.cacert
             if etcd.cert is None:
                 settings |= {"cert": tls.cert, "key": tls.key}
-        return target.but(etcd=self._with_tunnels(etcd.model_copy(update=settings), discovery.nodes))
+        return target.replace(etcd=self._with_tunnels(etcd.model_copy(update=settings), discovery.nodes))
 
     def _endpoints(self, discovery: Discovery) -> list[str]:
         """Return the configured endpoints, and one client URL for each member that they do not cover."""

@@ -310,7 +310,7 @@ class Session:
 
         A restore stays possible without a key, because a plan can be created on one machine and run on another.
         """
-        if meant is None or self.store is None or not meant.manifest.is_encrypted:
+        if meant is None or self.store is None or not meant.summary.is_encrypted:
             return None, ""
         encryption = self.target.encryption
         tools = self.target.tools
@@ -401,7 +401,7 @@ class Session:
         restored = (snapshot for snapshot in catalogue.everything if str(snapshot.id) == plan.facts.snapshot_id)
         recipients = derive_recipients(known_keys(encryption), next(restored, catalogue.newest_proven))
         return replace(
-            self, target=self.target.but(encryption=encryption.model_copy(update={"recipients": recipients}))
+            self, target=self.target.replace(encryption=encryption.model_copy(update={"recipients": recipients}))
         )
 
     def _takes_snapshot(self, plan: Plan) -> bool:

@@ -92,7 +92,7 @@ def _inspect_nodes(target: Target, context: Context, seen: ClusterRound, member:
             )
             nodes = [NodeReport.of_talos(each) for each in talos.nodes]
         elif target.control_plane is not None:
-            look = partial(look_at_hosts, target.but(etcd=None), context, deadline=_NODES_SECONDS, stored=None)
+            look = partial(look_at_hosts, target.replace(etcd=None), context, deadline=_NODES_SECONDS, stored=None)
             try:
                 hosts = look(nodes=[member.member])
             except UsageError:  # its node has another name

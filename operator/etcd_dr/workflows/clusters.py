@@ -68,7 +68,7 @@ def choose_store(target: Target, *, open_store: Callable[[StoreSection], ObjectS
             subject="--store",
             next_step=f"Remove /v1/{cluster} from the end of the store URL, or add --cluster {cluster}.",
         )
-    return target.but(store=outer, name=cluster, folder_of=None)
+    return target.replace(store=outer, name=cluster, folder_of=None)
 
 
 def choose_cluster(

@@ -51,7 +51,7 @@ def test_defaults_that_are_sections_are_valid() -> None:
 
 
 def test_section_of_a_target_is_made_once_when_it_is_asked_for() -> None:
-    target = Target(name="prod").but(scratch=False)
+    target = Target(name="prod").replace(scratch=False)
 
     assert vars(target)["snapshot"] is None
     assert target.snapshot == SnapshotSection()

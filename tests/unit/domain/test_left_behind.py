@@ -100,7 +100,7 @@ def test_record_in_the_store_can_have_no_other_key_removed_and_writes_no_command
     webhook = {"kind": KIND, "configuration": "x; reboot", "place": 0, "service": "a/b", "is_missing": True}
     said = {"addresses": ["/registry/secrets/a/b", "/registry/masterleases/10.0.0.1", "$(reboot)/masterleases/::1"]}
 
-    found = KubernetesLeft.read({**said, "webhooks": [webhook]})
+    found = KubernetesLeft.model_validate({**said, "webhooks": [webhook]})
 
     assert found.addresses == ("/registry/masterleases/10.0.0.1",)
     assert not switch_off(found.webhooks)

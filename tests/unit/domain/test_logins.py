@@ -16,7 +16,7 @@ ROOT = LoginInUse(user="root")
 
 
 def tried(result: LoginResult) -> KnownUsers:
-    return USERS.but(login="root", result=result)
+    return USERS.replace(login="root", result=result)
 
 
 @pytest.mark.parametrize(

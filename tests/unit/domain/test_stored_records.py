@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from typing import Any
 
 import pytest
+from pydantic import ValidationError
 
-from etcd_dr.domain.records import as_json, canonical_json, parse_record
-from etcd_dr.domain.snapshots.manifest import UNTOLD, Manifest
+from etcd_dr.domain.records import parse_record
+from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid
 from fakes.catalogue import snapshot
 
@@ -19,7 +19,7 @@ MANIFEST = snapshot("2026-08-20 03:00", revision=33).manifest
 
 def changed(place: str, value: Any) -> bytes:
     """Return the manifest with another value in one place; `...` takes the field away."""
-    document = as_json(MANIFEST)
+    document = MANIFEST.model_dump(mode="json")
     *folders, name = place.split(".")
     inner = document
     for folder in folders:
@@ -28,23 +28,6 @@ def changed(place: str, value: Any) -> bytes:
     if value is ...:
         del inner[name]
     return json.dumps(document).encode()
-
-
-def test_what_was_written_is_read_without_pydantic() -> None:
-    """It takes longer to load than to read a store, and a list of snapshots is typed to find one's way."""
-    program = (
-        "import sys\n"
-        "from etcd_dr.domain.records import parse_record\n"
-        "import etcd_dr.workflows.snapshots.catalogue\n"
-        "from etcd_dr.domain.snapshots.manifest import Manifest\n"
-        "print(parse_record(Manifest, sys.stdin.buffer.read(), subject='').id, 'pydantic' in sys.modules)"
-    )
-
-    done = subprocess.run(
-        [sys.executable, "-c", program], input=canonical_json(MANIFEST), capture_output=True, check=True
-    )
-
-    assert done.stdout.decode().split() == [MANIFEST.id, "False"]
 
 
 @pytest.mark.parametrize(
@@ -85,12 +68,13 @@ def test_manifest_tells_whether_its_release_named_earlier_snapshots() -> None:
     older, newer = (parse_record(Manifest, changed("previous", value), subject="") for value in (..., []))
 
     assert older == newer
-    assert (older.previous is UNTOLD, newer.previous is UNTOLD) == (True, False)
+    assert Snapshot.of(older).summary.previous is None
+    assert Snapshot.of(newer).summary.previous == ()
 
 
 def test_record_cannot_be_changed() -> None:
     """Many threads share what was read once."""
-    with pytest.raises(AttributeError):
+    with pytest.raises(ValidationError, match="frozen"):
         MANIFEST.id = "another"  # type: ignore[misc]
     with pytest.raises(TypeError, match="Manifest"):
-        MANIFEST.but(unheard_of=1)
+        MANIFEST.replace(unheard_of=1)

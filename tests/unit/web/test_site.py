@@ -97,7 +97,7 @@ def test_what_fills_etcd_comes_from_the_manifest_and_its_names_from_memory(clien
     kinds = StoredUsage(rows=("7 9000 2 1000 /registry/pods/",), etcd_prefixes=("/registry",), has_names=False)
     names = StoredUsage(rows=(f"7 9000 2 1000 /{HOSTILE}/",))
     older = snapshot(NOW - HOUR)
-    newer = catalogue_of(replace(older, manifest=older.manifest.but(usage=kinds)))
+    newer = catalogue_of(older.with_records(manifest=older.manifest.replace(usage=kinds)))
     counted = SnapshotObjects(str(older.id), older.taken_at, {}, usage=names.table)
 
     assert "usage was not recorded for this snapshot" in page_with(client, catalogue=catalogue_of(older), objects=None)
@@ -203,13 +203,13 @@ def test_hostile_names_are_harmless(client: PageClient) -> None:
     )
     quorum = replace(report.quorum, reason=HOSTILE, would_tell=HOSTILE)
     damaged = snapshot("2026-08-20 03:00", state="damaged", cluster=HOSTILE)
-    proofs = tuple(p.but(detail=HOSTILE, result=ProofResult.FAILED) for p in damaged.proofs)
+    proofs = tuple(p.replace(detail=HOSTILE, result=ProofResult.FAILED) for p in damaged.proofs)
 
     page = page_with(
         client,
         store=HOSTILE,
         report=replace(report, members=(member,), findings=(finding,), quorum=quorum),
-        catalogue=catalogue_of(replace(damaged, proofs=proofs)),
+        catalogue=catalogue_of(damaged.with_records(proofs=proofs)),
         store_failure=failure,
         failures=1,
         last_failure=failure,
@@ -257,7 +257,7 @@ def test_recovery_is_told_where_drills_are() -> None:
 def test_snapshot_of_a_time_still_to_come_has_no_age(client: PageClient) -> None:
     assert "age unknown" not in page_with(client)
     *others, newest = kept().snapshots
-    later = replace(newest, manifest=newest.manifest.but(taken_at=NOW + timedelta(days=1500)))
+    later = newest.with_records(manifest=newest.manifest.replace(taken_at=NOW + timedelta(days=1500)))
 
     page = page_with(client, catalogue=catalogue_of(*others, later))
 

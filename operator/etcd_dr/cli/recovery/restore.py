@@ -152,7 +152,7 @@ def _restore_candidate(look: Look) -> Candidate:
 def _alternatives(look: Look) -> list[Candidate]:
     candidate = _restore_candidate(look)
     snapshot = look.restored_snapshot
-    revision = snapshot.manifest.database.revision if snapshot is not None else None
+    revision = snapshot.summary.revision if snapshot is not None else None
     if candidate.moment is not None:
         revision = candidate.moment.revision
     return less_destructive_methods(look.assessment, look.candidates, restore_revision=revision)

@@ -126,9 +126,9 @@ def _with_nodes(
                 hint(f"note: continuing without node access: {plain(str(error))}", run.paste.completed(error.next_step))
             )
         if target.chart_secrets is not None and target.lacks_client_certificate:
-            target = target.but(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
+            target = target.replace(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
         return target, error
-    return target.but(etcd=detected.etcd, control_plane=detected.control_plane), None
+    return target.replace(etcd=detected.etcd, control_plane=detected.control_plane), None
 
 
 @contextmanager

@@ -25,9 +25,9 @@ from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.show import choose_moment, only_trusted, parse_choice, usable_catalogue
 from etcd_dr.commands import SnapshotFetch
 from etcd_dr.domain.cluster import LEFT_BY_34, EtcdVersion, outgrows_default_quota, restore_by_hand, restore_tool
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, Server
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
@@ -119,7 +119,7 @@ def _answer(
     """Say what was fetched, and how the file is restored by hand."""
     chosen = moment.snapshot
     built = fetched.built if fetched is not None else None
-    revision = fetched.revision if fetched is not None else chosen.manifest.database.revision
+    revision = fetched.revision if fetched is not None else chosen.summary.revision
     raised_by = fetched.raised_by if fetched is not None else 0
     restore = None
     if fetched is not None and not is_piped:
@@ -150,9 +150,7 @@ def _answer(
             for name, command in (restore.of_members or {"": restore.command}).items():
                 yield f"restore {name}".rstrip(), (command, "whole")
             yield "", restore.note
-        if built is not None and outgrows_default_quota(
-            built.size_bytes, snapshot_bytes=chosen.manifest.database.size_bytes
-        ):
+        if built is not None and outgrows_default_quota(built.size_bytes, snapshot_bytes=chosen.summary.database_bytes):
             yield "quota", _LARGER_THAN_QUOTA
         yield from (("companion file", str(path)) for path in extracted)
 
@@ -184,7 +182,7 @@ def _fetch(
     overwrite = options.overwrite
     if not moment.segments and not options.raised:
         file = fetch_file(place, moment.snapshot, to, overwrite=overwrite, files=files)
-        return _Fetched(file.path, file.size_bytes, file.digest, moment.snapshot.manifest.database.revision)
+        return _Fetched(file.path, file.size_bytes, file.digest, moment.snapshot.summary.revision)
     from etcd_dr.wiring.toolset import ConfiguredToolset
     from etcd_dr.workflows.changes.build import fetch_moment, open_moment
 
@@ -233,7 +231,7 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
     if own := _own_restore(fetched.path, snapshot, place.target.server):
         command, note = own
         return _ByHand(command, note if fetched.raised_by else f"{_RAISES_NOTHING} {note}")
-    server = EtcdVersion.parse(snapshot.manifest.source.etcd_version or "")
+    server = EtcdVersion.parse(snapshot.summary.etcd_version or "")
     bump = bump_for(fetched.revision, snapshots=catalogue.snapshots, until=place.context.clock.now())
     program, options = restore_by_hand(server, bump_revision=bump)
     left = f" {LEFT_BY_34}." if restore_tool(server) == "etcdctl" else ""

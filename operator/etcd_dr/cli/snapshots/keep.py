@@ -218,10 +218,7 @@ def delete(run: Run, options: SnapshotDelete) -> None:
         if lost:
             run.note(_without_moments(lost))
         if not options.dry_run:
-            what = (
-                f"Snapshot {chosen.id} (taken {ago(chosen.taken_at, now=now)}, revision "
-                f"{chosen.manifest.database.revision})"
-            )
+            what = f"Snapshot {chosen.id} (taken {ago(chosen.taken_at, now=now)}, revision {chosen.summary.revision})"
             confirm(run, f"{what} will be permanently deleted", cluster=place.cluster, yes=options.yes)
             freed_bytes = delete_snapshot(archive, chosen, catalogue, force=options.force, by=whoami()).freed_bytes
     moments = [{"since": since, "until": until} for since, until in lost]

@@ -143,7 +143,7 @@ def _page(
 ) -> Page:
     database = snapshot.manifest.database
     told: dict[Cell, Cell] = {
-        "snapshot": snapshot.manifest.id,
+        "snapshot": snapshot.summary.id,
         **rows,
         "revision": f"{database.revision}, {count(database.live_keys, 'live key')}",
         "size": size_words(snapshot.manifest),

@@ -93,7 +93,7 @@ def choose(run: Run, catalogue: Catalogue, selector: Selector, *, uses_content: 
 
 
 def _warn_of_caution(run: Run, catalogue: Catalogue, snapshot: Snapshot) -> None:
-    if caution := catalogue.cautions.get(snapshot.manifest.id):
+    if caution := catalogue.cautions.get(snapshot.summary.id):
         run.warn(caution.message)
 
 
@@ -221,10 +221,10 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
     def page() -> Page:
         rows = (
             (
-                each.manifest.id,
+                each.summary.id,
                 table_age(each.taken_at, now=now),
-                str(each.manifest.database.revision),
-                size(each.manifest.database.size_bytes),
+                str(each.summary.revision),
+                size(each.summary.database_bytes),
                 proven_word(each),
                 *([signer_word(each)] if is_signed else []),
                 _marks(each, catalogue),
@@ -270,7 +270,7 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
             "changes": as_document(coverage(log, catalogue, now=now)),
         }
         snapshots = (
-            {**as_document(each), "caution": as_document(catalogue.cautions.get(each.manifest.id))}
+            {**as_document(each), "caution": as_document(catalogue.cautions.get(each.summary.id))}
             for each in reversed(catalogue.snapshots)
         )
         return long_document_text(run.output, beside, "snapshots", snapshots)
@@ -293,14 +293,14 @@ def _draw_incomplete(catalogue: Catalogue, *, now: datetime) -> Page:
 
 def _marks(snapshot: Snapshot, catalogue: Catalogue) -> Cell:
     marks = ["pinned"] if snapshot.is_pinned else []
-    if caution := catalogue.cautions.get(snapshot.manifest.id):
+    if caution := catalogue.cautions.get(snapshot.summary.id):
         return (", ".join([caution.kind.label, *marks]), "doubtful")
     return ", ".join(marks)
 
 
 def _explain_cautions(listed: Sequence[Snapshot], catalogue: Catalogue) -> Page:
     """Yield the message of the newest caution of each kind in the list."""
-    cautions = (catalogue.cautions.get(snapshot.manifest.id) for snapshot in listed)
+    cautions = (catalogue.cautions.get(snapshot.summary.id) for snapshot in listed)
     for kind, message in {caution.kind: caution.message for caution in cautions if caution}.items():
         yield f"{kind.label}: {message}"
 

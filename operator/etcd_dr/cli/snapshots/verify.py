@@ -167,7 +167,7 @@ def _draw(run: Run, outcomes: Sequence[VerifyOutcome]) -> Page:
     if len(outcomes) == 1:
         [only] = outcomes
         took = duration(timedelta(seconds=only.duration_seconds))
-        yield f"checked snapshot {only.snapshot.id} (cluster {only.snapshot.manifest.cluster}) in {took}"
+        yield f"checked snapshot {only.snapshot.id} (cluster {only.snapshot.summary.cluster}) in {took}"
         yield table(("CHECK", "RESULT", "DETAIL"), proof_rows(only))
     else:
         yield table(("SNAPSHOT", "RESULT", "DETAIL"), map(_row, outcomes))
@@ -242,7 +242,7 @@ def run_drill(run: Run, options: DrillRun) -> int:
 
     def page() -> Page:
         took = duration(timedelta(seconds=outcome.duration_seconds))
-        yield f"drill finished in {took} (snapshot {outcome.snapshot.id}, cluster {outcome.snapshot.manifest.cluster})"
+        yield f"drill finished in {took} (snapshot {outcome.snapshot.id}, cluster {outcome.snapshot.summary.cluster})"
         yield table(
             ("CHECK", "RESULT", "DETAIL"), ((each.name, CHECKED[each.passed], each.detail) for each in outcome.checks)
         )

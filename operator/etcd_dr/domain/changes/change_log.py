@@ -36,10 +36,13 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from itertools import groupby, pairwise, takewhile
-from typing import Annotated, Literal
+from typing import Literal
 
+from pydantic import AwareDatetime, Field, NonNegativeInt
+
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId, parse_time_text, time_text
-from etcd_dr.domain.records import NOT_WRITTEN, Count, Digest, StoredRecord
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.raised_revisions import is_one_history, revision_of
@@ -107,7 +110,7 @@ class PreviousSegment(StoredRecord):
     name: str
     digest: str
     """The hexadecimal SHA-256 of the signed content of that segment's first line."""
-    ours: Annotated[tuple[str, ...], NOT_WRITTEN] = ()
+    ours: tuple[str, ...] = Field(default=(), exclude=True)
     """Names of segments that this process has stored in the stretch, oldest first; not stored."""
 
 
@@ -121,17 +124,17 @@ class SegmentRecord(StoredRecord):
     """The ID of the snapshot from which this recording started."""
     first_revision: int
     last_revision: int
-    since: datetime
+    since: AwareDatetime
     """The time by which all earlier changes had been received."""
-    until: datetime
+    until: AwareDatetime
     """The time by which all changes in this segment had been received, according to the recorder's clock."""
-    changes: Count
+    changes: NonNegativeInt
     """The number of events. A transaction is one revision that can have several events."""
     plain_digest: Digest
-    plain_size_bytes: Count
+    plain_size_bytes: NonNegativeInt
     stored_digest: Digest
     """Digest of all bytes after this line."""
-    stored_size_bytes: Count
+    stored_size_bytes: NonNegativeInt
     stages: tuple[StageFacts, ...]
     previous: PreviousSegment | None = None
     """The preceding segment, or None for the first segment of a recording."""
@@ -141,8 +144,8 @@ class SegmentRecord(StoredRecord):
     cluster_id: str
     member_id: str | None = None
     etcd_version: str | None = None
-    raft_term: Count = 0
-    raft_index: Count = 0
+    raft_term: NonNegativeInt = 0
+    raft_index: NonNegativeInt = 0
     """The member's applied Raft index when it was last queried. An etcd with a lower index has a different history."""
     last_change: str | None = None
     """A fingerprint of the last revision: the SHA-256 of each event's revisions, its version, and one byte of its key's
@@ -212,7 +215,7 @@ class Span:
     def had_by(self, snapshot: Snapshot) -> datetime:
         """Return a moment by which all that a snapshot of this span has was written: the end of its segment, which may
         have grown to minutes, or that of the snapshot itself."""
-        return max(min(self.came_by(revision_of(snapshot)), snapshot.manifest.finished_at), self.since)
+        return max(min(self.came_by(revision_of(snapshot)), snapshot.summary.finished_at), self.since)
 
     def unsure_at(self, moment: datetime) -> tuple[datetime, datetime] | None:
         """Return the time around a moment in which nobody recorded or a clock was wrong, though no
@@ -245,14 +248,14 @@ class Span:
             return False
         if snapshot is own:
             return True
-        compared = snapshot.manifest.changes
+        compared = snapshot.summary.changes
         if compared is not None and compared.stretch == str(self.stretch):
             # Where it refutes what leads to it, the span begins at its revision; a restored cluster's has nothing to do with it.
             return compared.agrees or own is None or is_one_history(own, snapshot)
         began = self.segments[0].name.since
         ended = self.segments[-1].name.until
         return (
-            snapshot.manifest.source.kind != "import"
+            snapshot.summary.source_kind != "import"
             and began <= snapshot.taken_at <= ended
             and (own is None or is_one_history(own, snapshot))
         )
@@ -307,7 +310,7 @@ class ChangeLog:
         """Return the log without what these snapshots refute."""
         spans = list(self.spans)
         for snapshot in snapshots:
-            compared = snapshot.manifest.changes
+            compared = snapshot.summary.changes
             if compared is not None and not compared.agrees:
                 refuted = compared.after, revision_of(snapshot)
                 spans = [part for span in spans for part in _without(span, compared.stretch, *refuted)]
@@ -384,7 +387,7 @@ def usable_bases(catalogue: Catalogue) -> tuple[Snapshot, ...]:
 
 def is_usable_base(snapshot: Snapshot) -> bool:
     """Whether changes can be put behind a snapshot."""
-    return not snapshot.is_damaged and snapshot.manifest.watched is None
+    return not snapshot.is_damaged and snapshot.summary.watched is None
 
 
 def _in_order(spans: Iterable[Span]) -> tuple[Span, ...]:

@@ -58,7 +58,7 @@ def need_history(catalogue: Catalogue, log: ChangeLog, selector: AtRevision) -> 
         return None
     usable = catalogue.snapshots
     bases = ((span, span.bases(usable)) for span in log.believing(usable).spans)
-    logged = {found[0].manifest.id: span.last for span, found in bases if found}
+    logged = {found[0].summary.id: span.last for span, found in bases if found}
 
     def built(snapshots: Sequence[Snapshot]) -> datetime | None:
         found = log.at_revision(selector.revision, snapshots)

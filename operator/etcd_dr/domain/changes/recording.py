@@ -232,7 +232,7 @@ class KnownChanges:
     @property
     def is_agreed(self) -> bool | None:
         """Whether the newest snapshot that was compared with the log holds the same; None: none was compared."""
-        changes = self.compared.manifest.changes if self.compared is not None else None
+        changes = self.compared.summary.changes if self.compared is not None else None
         return changes.agrees if changes is not None else None
 
     @property
@@ -298,7 +298,7 @@ def known_changes(
     if not terms.is_enabled and progress is None and (log is None or not log.spans):
         return None
     proven = [snapshot for snapshot in catalogue.snapshots if snapshot.is_proven]
-    compared = [snapshot for snapshot in catalogue.snapshots if snapshot.manifest.changes is not None]
+    compared = [snapshot for snapshot in catalogue.snapshots if snapshot.summary.changes is not None]
     is_current = progress is not None and progress.stretch is not None
     return KnownChanges(
         terms,
@@ -307,7 +307,7 @@ def known_changes(
         recording,
         compared[-1] if compared else None,
         compared_times(map(compared_snapshot, proven)),
-        tuple(time for each in compared if each.manifest.changes is not None for time in each.manifest.changes.late),
+        tuple(time for each in compared if each.summary.changes is not None for time in each.summary.changes.late),
         _forgotten(catalogue.snapshots, kept_since=now - terms.keep),
         KeptLog(log, terms.keep) if log is not None and terms.is_enabled else None,
         unread,
@@ -316,15 +316,15 @@ def known_changes(
 
 def compared_snapshot(snapshot: Snapshot) -> ComparedSnapshot:
     """Return what a snapshot that is there tells of the log before it."""
-    changes = snapshot.manifest.changes
+    changes = snapshot.summary.changes
     after = changes.agreed_after if changes is not None else None
-    return ComparedSnapshot(snapshot.taken_at, snapshot.manifest.database.revision, after)
+    return ComparedSnapshot(snapshot.taken_at, snapshot.summary.revision, after)
 
 
 def _forgotten(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[datetime, datetime] | None:
     """Return the time before the log is kept, from the last snapshot on before one that was compared with it: that it
     was recorded is all that is left of it."""
-    first = next((place for place, each in enumerate(snapshots) if each.manifest.changes is not None), None)
+    first = next((place for place, each in enumerate(snapshots) if each.summary.changes is not None), None)
     if first is None:
         return None
     begun = snapshots[max(first - 1, 0)].taken_at
@@ -440,7 +440,7 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
 
 
 def _disagreement(snapshot: Snapshot) -> Finding:
-    compared = snapshot.manifest.changes
+    compared = snapshot.summary.changes
     if compared is None:
         raise AssertionError("the snapshot must have been compared with the change log")
     return Finding(
@@ -453,7 +453,7 @@ def _disagreement(snapshot: Snapshot) -> Finding:
         evidence={
             "snapshot_id": str(snapshot.id),
             "after_revision": compared.after,
-            "revision": snapshot.manifest.database.revision,
+            "revision": snapshot.summary.revision,
         },
     )
 

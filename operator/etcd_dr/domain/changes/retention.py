@@ -60,7 +60,7 @@ def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tz
     if newest is None:
         return {}
     since = newest.taken_at - kept.keep
-    needed = {each.manifest.id: "marks part of the change log as invalid" for each in _refuting(kept, snapshots)}
+    needed = {each.summary.id: "marks part of the change log as invalid" for each in _refuting(kept, snapshots)}
     for span in kept.log.believing(snapshots).spans:
         bases = span.bases(snapshots)
         first = _first_base(span, bases, since)
@@ -68,11 +68,11 @@ def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tz
             continue
         for day, found in groupby(bases[bases.index(first) + 1 :], key=lambda each: _day(each, time_zone)):
             needed.setdefault(
-                _best(list(found)).manifest.id,
+                _best(list(found)).summary.id,
                 f"base snapshot for point-in-time recovery ({day} and the following day)",
             )
         begins = max(since, span.came_by(revision_of(first)))
-        needed[first.manifest.id] = f"base snapshot for point-in-time recovery since {begins:%Y-%m-%d %H:%M} UTC"
+        needed[first.summary.id] = f"base snapshot for point-in-time recovery since {begins:%Y-%m-%d %H:%M} UTC"
     return needed
 
 
@@ -159,7 +159,7 @@ def _refuting(kept: KeptLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot
     """Yield the snapshots without which a part of the log that is wrong would be believed."""
     stretches = {str(span.stretch): span.last for span in kept.log.spans}
     for snapshot in snapshots:
-        compared = snapshot.manifest.changes
+        compared = snapshot.summary.changes
         if compared is not None and not compared.agrees and stretches.get(compared.stretch, 0) > compared.after:
             yield snapshot
 

@@ -13,6 +13,7 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.new_beginning import is_confirmed
 from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.summary import SnapshotSummary
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.domain.watched.files import WatchLedger, clusters_in
 from etcd_dr.errors import Failure
@@ -98,20 +99,20 @@ class SnapshotFacts:
         return None if clusters_in(self.catalogue) else self.catalogue.newest_proven
 
     @property
-    def highest(self) -> Mapping[str, Manifest]:
+    def highest(self) -> Mapping[str, SnapshotSummary]:
         """Of each etcd cluster, by the text of its id, the snapshot with the highest revision;
         imported files are of none.
 
         One that a person stands up for ends what was there before: it was restored on purpose.
         """
-        found: dict[str, Manifest] = {}
+        found: dict[str, SnapshotSummary] = {}
         for snapshot in self.catalogue.snapshots:
-            manifest = snapshot.manifest
-            cluster_id = manifest.source.cluster_id
+            summary = snapshot.summary
+            cluster_id = summary.cluster_id
             if is_confirmed(snapshot):
                 found.clear()
-            if cluster_id is None or manifest.source.kind == "import":
+            if cluster_id is None or summary.source_kind == "import":
                 continue
-            if cluster_id not in found or manifest.database.revision > found[cluster_id].database.revision:
-                found[cluster_id] = manifest
+            if cluster_id not in found or summary.revision > found[cluster_id].revision:
+                found[cluster_id] = summary
         return found

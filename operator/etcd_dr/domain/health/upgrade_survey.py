@@ -88,7 +88,7 @@ class KeptSnapshot:
     def of(cls, snapshot: Snapshot) -> KeptSnapshot | None:
         """Return it where it is known which etcd it is of."""
         of = snapshot.manifest
-        labels = snapshot.manifest.labels
+        labels = snapshot.summary.labels
         version = EtcdVersion.parse(of.source.etcd_version or "")
         programs = {name.removeprefix(PROGRAM_OF): labels[name] for name in labels if name.startswith(PROGRAM_OF)}
         members = frozenset(member.id for member in of.topology)

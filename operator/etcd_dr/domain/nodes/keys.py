@@ -15,9 +15,11 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
-from etcd_dr.domain.records import NOTHING, UNLESS_DEFAULT, StoredRecord
+from pydantic import Field
+
+from etcd_dr.domain.records import StoredRecord
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
@@ -51,7 +53,7 @@ class KeyFile(StoredRecord):
     path: str
     keys: tuple[str, ...]
     is_private: bool = False
-    certificates: Annotated[tuple[str, ...], UNLESS_DEFAULT] = ()
+    certificates: tuple[str, ...] = Field(default=(), exclude_if=lambda value: not value)
 
 
 class NodeFiles(StoredRecord):
@@ -61,7 +63,7 @@ class NodeFiles(StoredRecord):
     token_keys: tuple[KeyFile, ...] = ()
     """The keys that sign and verify service account tokens."""
     authorities: tuple[KeyFile, ...] = ()
-    flags: Mapping[str, tuple[str, ...]] = NOTHING
+    flags: Mapping[str, tuple[str, ...]] = Field(default_factory=dict)
     """The flags of the node's API server, without leading dashes."""
 
     @property

@@ -27,7 +27,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from ipaddress import ip_network
-from typing import Annotated
+
+from pydantic import Field
 
 from etcd_dr.domain.cluster_content import ClusterContent, KnownUsers, LoginResult
 from etcd_dr.domain.left_behind import (
@@ -40,7 +41,7 @@ from etcd_dr.domain.left_behind import (
     webhook_words,
 )
 from etcd_dr.domain.nodes.keys import ENCRYPTS, NodeFiles
-from etcd_dr.domain.records import UNLESS_DEFAULT, StoredRecord
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.text import for_count, moment, plain
 from etcd_dr.hints import ShellCommand, hint
 
@@ -56,7 +57,7 @@ _OF_ANY_AUTHORITY = (
 class Expectations(StoredRecord):
     """The environment that the database and its companion files depend on. A field is None if it was not checked."""
 
-    nodes: Annotated[tuple[NodeFiles, ...] | None, UNLESS_DEFAULT] = None
+    nodes: tuple[NodeFiles, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
     """For each node, the public parts of its keys and CA certificates, and its API server's flags."""
     users: KnownUsers | None = None
     """The users in etcd's own authentication. Also None if authentication is disabled."""
@@ -65,13 +66,13 @@ class Expectations(StoredRecord):
     data."""
     events: int | None = None
     """The number of keys that are Kubernetes events, which expire within hours."""
-    content: Annotated[ClusterContent | None, UNLESS_DEFAULT] = None
+    content: ClusterContent | None = Field(default=None, exclude_if=lambda value: value is None)
     """Fingerprints that identify the cluster regardless of its etcd cluster ID. Each digest is the SHA-256 of
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
 
     def with_news(self, found: Expectations) -> Expectations:
         """Return these with what was found later; what was not looked at then stays."""
-        return self.but(**{name: value for name, value in vars(found).items() if value is not None})
+        return self.replace(**{name: value for name, value in vars(found).items() if value is not None})
 
 
 class Difference(StoredRecord):

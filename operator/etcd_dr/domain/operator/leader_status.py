@@ -126,7 +126,7 @@ def digest_store_contents(catalogue: Catalogue, *records: object) -> str:
     """Return a digest that changes with the snapshots, their verification results and pins, and the other `records`."""
     digest = sha256(repr((catalogue.unreadable, catalogue.vanished, records)).encode())
     for snapshot in catalogue.everything:
-        proofs = sorted((proof.level.value, proof.result.value, proof.at) for proof in snapshot.proofs)
-        facts = (snapshot.manifest.id, snapshot.pin, snapshot.data, snapshot.vouching.is_enough, proofs)
+        proofs = sorted((proof.level.value, proof.result.value, proof.at) for proof in snapshot.summary.verifications)
+        facts = (snapshot.summary.id, snapshot.pin, snapshot.data, snapshot.vouching.is_enough, proofs)
         digest.update(repr(facts).encode())
     return digest.hexdigest()[:16]

@@ -154,7 +154,7 @@ def runbook_page(code: str) -> str:
 def _found_in(catalogue: Catalogue) -> Iterator[Finding]:
     """Yield what is wrong in the store. The newest snapshot is left to the health rounds."""
     for snapshot in catalogue.snapshots[:-1]:
-        if snapshot.is_damaged and not (snapshot.is_gone and snapshot.manifest.watched is not None):
+        if snapshot.is_damaged and not (snapshot.is_gone and snapshot.summary.watched is not None):
             summary = f"snapshot {snapshot.id} is damaged: {snapshot.damage}"
             next_step = hint(
                 "Inspect the snapshot before it is deleted:", ShellCommand(f"etcd-dr snapshot show {snapshot.id}")

@@ -122,9 +122,9 @@ class RecoveryAnswer(_Fields):
     report: ShownReport | None = None
     observed_spec: RecoverySpec = RecoverySpec()
 
-    def but(self, **changes: object) -> RecoveryAnswer:
+    def replace(self, **changes: object) -> RecoveryAnswer:
         return self.model_copy(update=changes)
 
     def having_seen(self, **words: object) -> RecoveryAnswer:
         """Return the answer after which these words are no news."""
-        return self.but(observed_spec=self.observed_spec.model_copy(update=words))
+        return self.replace(observed_spec=self.observed_spec.model_copy(update=words))

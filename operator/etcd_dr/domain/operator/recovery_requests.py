@@ -243,7 +243,7 @@ def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool)
     approve = hint(
         "Review status.plan, then approve the plan:", ShellCommand(patch_command(request, {"approved": digest}))
     )
-    answer = answer.having_seen(approved=said).but(next_step=approve)
+    answer = answer.having_seen(approved=said).replace(next_step=approve)
     approval = Condition("Approved", holds=False, reason=reason, message=message)
     return recovery_status(RequestPhase.AWAITING_APPROVAL, answer, approval=approval)
 
@@ -251,7 +251,7 @@ def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool)
 def blocked(request: Request, answer: RecoveryAnswer, failure: Failure) -> RequestStatus:
     """Return the status of a request that has no plan, and of which nothing was begun."""
     again = hint("To run the assessment again, run:", ShellCommand(_retry_command(request)))
-    answer = answer.but(plan=None, steps=(), progress="", next_step=hint(failure.next_step, again))
+    answer = answer.replace(plan=None, steps=(), progress="", next_step=hint(failure.next_step, again))
     return recovery_status(RequestPhase.BLOCKED, answer, failure=replace(failure, next_step=""))
 
 
@@ -272,7 +272,7 @@ def stopped(request: Request, answer: RecoveryAnswer, failure: Failure) -> Reque
         told = hint(told, "To continue, run:", ShellCommand(retry))
         if not is_aborting:
             told = hint(told, "To abort the recovery instead, run:", ShellCommand(abort))
-    answer = answer.having_seen(retry=spec_of(request).retry).but(next_step=told)
+    answer = answer.having_seen(retry=spec_of(request).retry).replace(next_step=told)
     status = recovery_status(RequestPhase.FAILED, answer, failure=replace(failure, next_step=""))
     return replace(status, claimed_by=request.claimed_by, started_at=request.started_at)
 

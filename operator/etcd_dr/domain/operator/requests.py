@@ -237,7 +237,7 @@ def plan_records(
     of_cluster = [each for each in seen if each.cluster == catalogue.cluster]
     asking = {each.uid for each in of_cluster if not each.is_record}
     newest = reversed(catalogue.everything[-limit:] if limit else ())
-    wanted = {str(each.id): each for each in newest if each.manifest.labels.get(UID_LABEL) not in asking}
+    wanted = {str(each.id): each for each in newest if each.summary.labels.get(UID_LABEL) not in asking}
     records = {_snapshot_id(each): each for each in of_cluster if each.is_record}
 
     def stays(record: Request) -> bool:
@@ -325,7 +325,7 @@ def recorded(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = No
     return RequestStatus(
         RequestPhase.COMPLETED,
         _stored_and_proven(snapshot, store=store),
-        finished_at=snapshot.manifest.finished_at,
+        finished_at=snapshot.summary.finished_at,
         answer=snapshot_answer(snapshot, store=store, catalogue=catalogue),
     )
 
@@ -366,13 +366,13 @@ def drill_completed(
 
 def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = None) -> SnapshotAnswer:
     """Return the status fields of a stored snapshot. A caution is included only if `catalogue` is given."""
-    caution = catalogue.cautions.get(snapshot.manifest.id) if catalogue is not None else None
+    caution = catalogue.cautions.get(snapshot.summary.id) if catalogue is not None else None
     newest = snapshot.newest_proofs
     return SnapshotAnswer(
         snapshot_id=str(snapshot.id),
         taken_at=_whole_seconds(snapshot.taken_at),
-        revision=snapshot.manifest.database.revision,
-        size_bytes=snapshot.manifest.database.size_bytes,
+        revision=snapshot.summary.revision,
+        size_bytes=snapshot.summary.database_bytes,
         stored_bytes=snapshot.stored_bytes,
         store=store,
         proven=_proven_word(snapshot),

@@ -124,7 +124,7 @@ def judge_month(facts: MonthFacts, terms: ReportTerms) -> MonthlyReport:
         made_at=facts.now,
         taken=len(taken),
         kept=sum(each.line is None for each in taken),
-        encrypted=sum(s.manifest.is_encrypted for s in there),
+        encrypted=sum(s.summary.is_encrypted for s in there),
         removed=_removals(taken),
         proven=sum(each.is_proven for each in taken),
         levels={level.value: sum(each.level is level for each in taken) for level in ProofLevel},
@@ -154,9 +154,9 @@ def judge_month(facts: MonthFacts, terms: ReportTerms) -> MonthlyReport:
         ),
         rto=judge_rto(_as_of(catalogue, until), terms.objectives.rto),
         days=tuple(_days(month, taken)),
-        etcd_versions=_versions(s.manifest.source.etcd_version for s in there),
-        tool_versions=_versions(s.manifest.tool_version for s in there),
-        made_by_tools=_counted(s.manifest.source.platform for s in there),
+        etcd_versions=_versions(s.summary.etcd_version for s in there),
+        tool_versions=_versions(s.summary.tool_version for s in there),
+        made_by_tools=_counted(s.summary.platform for s in there),
         lines_since=facts.lines_since,
     )
 
@@ -254,7 +254,7 @@ def _last_good_drill(facts: MonthFacts, drills: Sequence[Drill], *, until: datet
     earlier = [
         proof.at
         for snapshot in facts.catalogue.snapshots
-        for proof in snapshot.proofs
+        for proof in snapshot.summary.verifications
         if proof.level is ProofLevel.RESTORABLE and proof.passed and proof.at < until
     ]
     return max([*passed, *earlier], default=None)
@@ -262,12 +262,15 @@ def _last_good_drill(facts: MonthFacts, drills: Sequence[Drill], *, until: datet
 
 def _as_of(catalogue: Catalogue, until: datetime) -> Catalogue:
     """Return the catalogue with what there was at a moment."""
-    then = (
-        replace(snapshot, proofs=tuple(proof for proof in snapshot.proofs if proof.at < until))
-        for snapshot in catalogue.snapshots
-        if snapshot.restorable_since < until
-    )
+    then = (_verified_before(snapshot, until) for snapshot in catalogue.snapshots if snapshot.restorable_since < until)
     return Catalogue(catalogue.cluster, tuple(then))
+
+
+def _verified_before(snapshot: Snapshot, until: datetime) -> Snapshot:
+    """Return the snapshot with only the verification results that existed before `until`."""
+    if all(verification.at < until for verification in snapshot.summary.verifications):
+        return snapshot
+    return snapshot.with_records(proofs=tuple(proof for proof in snapshot.proofs if proof.at < until))
 
 
 def _days(month: Month, taken: Sequence[_Taken]) -> Iterator[Day]:

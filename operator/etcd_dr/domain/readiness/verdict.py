@@ -281,7 +281,7 @@ def _mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if fall is None or fall.percent < _HALF:
         return
     before, newest = [each for each in facts.stored.snapshots if each.is_proven][-2:]
-    if before.manifest.reason == newest.manifest.reason == "on-demand":
+    if before.summary.reason == newest.summary.reason == "on-demand":
         yield _reservation(
             "data.mass_deletion",
             f"the newest snapshot has {count(fall.keys_after, 'key')}, down from {fall.keys_before} in the previous "
@@ -409,12 +409,10 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
     recipients of `source`, it opens that, too."""
     keys = recipients_of(source.manifest.stages)
     recovered = facts.stored.recovered
-    opened = (
-        s for s in facts.stored.snapshots if s.opened_at or (recovered and recovered.snapshot_id == s.manifest.id)
-    )
-    was_opened = any(s.is_encrypted and recipients_of(s.manifest.stages) <= keys for s in opened)
+    opened = (s for s in facts.stored.snapshots if s.opened_at or (recovered and recovered.snapshot_id == s.summary.id))
+    was_opened = any(s.is_encrypted and keys.issuperset(s.summary.recipients) for s in opened)
     has_key = bool(keys & facts.keys_at_hand.recipients)
-    if source.manifest.is_encrypted and not was_opened and not has_key:
+    if source.summary.is_encrypted and not was_opened and not has_key:
         yield _reservation(
             "key.never_tried",
             "the private key may be unavailable: no successful snapshot decryption has been recorded",
@@ -664,7 +662,7 @@ def _estimate(source: Snapshot, rto: RtoStatus, *, platform: str) -> Estimate | 
         return None
     rates = Rates.observed((), platform=platform)
     members = max(1, sum(not member.is_learner for member in source.manifest.topology))
-    size_bytes = source.manifest.database.size_bytes
+    size_bytes = source.summary.database_bytes
     placing = (members + 1) // 2 * size_bytes / rates.place_bytes_per_second  # two at a time
     return Estimate(
         restore_seconds=rto.expected.total_seconds(),

@@ -67,7 +67,7 @@ def assess(gathered: Gathered) -> Assessment:
     if blinded:
         members = tuple(map(_without_guessed_cause, members))
     verdict = judge_voters(members, is_held=cluster.is_held, held_because=held_because, blinded=blinded)
-    versions = (s.manifest.source.etcd_version for s in reversed(gathered.snapshots) if s.manifest.source.etcd_version)
+    versions = (s.summary.etcd_version for s in reversed(gathered.snapshots) if s.summary.etcd_version)
     found = Assessment(
         cluster=gathered.cluster,
         assessed_at=gathered.at,
@@ -147,7 +147,7 @@ def _cluster_id(gathered: Gathered, view: ClusterView) -> tuple[int | None, str]
         return view.cluster_id, ""
     of_data = [look.data.cluster_id for look in gathered.looks if look.data is not None]
     found = Counter(each for each in of_data if each is not None)
-    stored_ids = [parse_id_text(s.manifest.source.cluster_id) for s in gathered.snapshots]
+    stored_ids = [parse_id_text(s.summary.cluster_id) for s in gathered.snapshots]
     known = gathered.marker_cluster_ids or tuple(dict.fromkeys(each for each in stored_ids if each is not None))
     ours = [value for value in found if value in known]
     if ours:
@@ -430,7 +430,7 @@ def _settled(member: MemberAssessment, evidence: ClusterEvidence) -> MemberAsses
 def _highest(gathered: Gathered, members: Sequence[MemberAssessment]) -> int | None:
     """Over everything, data of other ids included: a revision that is too high does no harm."""
     live = [m.revision for m in members if m.revision is not None]
-    stored = [s.manifest.database.revision for s in gathered.snapshots]
+    stored = [s.summary.revision for s in gathered.snapshots]
     foreign = [e.latest_status.revision for e in gathered.observation.endpoints if e.latest_status is not None]
     spans = gathered.log.value.spans if gathered.log.value else ()
     logged = highest_logged((span.last for span in spans), snapshots=gathered.snapshots, until=gathered.at)
@@ -480,7 +480,7 @@ def _hold_first(members: Sequence[MemberAssessment]) -> Iterator[str]:
 
 def _last_alive(gathered: Gathered, members: Sequence[MemberAssessment]) -> datetime | None:
     written = [m.written_at for m in members if m.written_at is not None]
-    taken = [s.taken_at for s in gathered.snapshots if s.manifest.source.kind != "import"]
+    taken = [s.taken_at for s in gathered.snapshots if s.summary.source_kind != "import"]
     latest = max((each for each in (*written, *taken) if not is_ahead(each, now=gathered.at)), default=None)
     return None if latest is None else min(latest, gathered.at)
 

@@ -514,7 +514,7 @@ class Gathered:
                     compared = stored.misrecorded(settled)
                     found += (m for m in compared if m.id in ids and m.is_really is Misrecorded.LEARNER)
         for snapshot in self.snapshots[-1:]:
-            is_same = cluster_id is not None and snapshot.manifest.source.cluster_id == id_text(cluster_id)
+            is_same = cluster_id is not None and snapshot.summary.cluster_id == id_text(cluster_id)
             found += _of_cluster(snapshot.manifest.database.misrecorded_members, is_same=is_same)
         return tuple(dict.fromkeys(found))
 

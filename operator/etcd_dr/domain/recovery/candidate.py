@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Any
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.losses import GivenUp, KeptRecord, Loss
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.hints import ShellCommand, hint
@@ -89,7 +90,7 @@ class Terms:
             self.hands if self.obstacle else other.hands,
         )
 
-    def fields(self) -> dict[str, object]:
+    def fields(self) -> dict[str, Any]:
         """Return them as fields of a candidate. Where there is an obstacle no flag helps, and none is named."""
         if self.obstacle:
             return {"obstacle": self.obstacle}

@@ -66,7 +66,7 @@ def writes_after_restore_point(
     """Return the writes after `revision`, which is the revision of `base` or of a later point in its change log."""
     members = [member for member in assessment.members if member.is_witness and member.revision is not None]
     later = [each for each in _cluster_snapshots(assessment, snapshots) if each.order > base.order]
-    if base.manifest.is_by_hand:
+    if base.summary.is_imported:
         return LaterWrites(unknown_because="the snapshot was imported from a file")
     if not all(_continues(assessment, base, each) for each in later):
         return LaterWrites(unknown_because="the cluster was restored or bootstrapped again after this snapshot")
@@ -131,7 +131,7 @@ def _cluster_snapshots(assessment: Assessment, snapshots: Sequence[Snapshot]) ->
     return [
         snapshot
         for snapshot in snapshots
-        if not snapshot.manifest.is_by_hand and parse_id_text(snapshot.manifest.source.cluster_id) in cluster_ids
+        if not snapshot.summary.is_imported and parse_id_text(snapshot.summary.cluster_id) in cluster_ids
     ]
 
 

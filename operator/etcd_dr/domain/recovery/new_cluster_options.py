@@ -299,7 +299,7 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
     behind = choice.moment if choice.moment is not None and choice.moment.changes else None
     size_bytes = database.size_bytes + (behind.size_bytes if behind else 0)
     fit = fit_versions(assessment, case.planned, snapshot, allow_other_minor=options.other_minor)
-    fetching = case.rates.fetch_seconds(stored_bytes=snapshot.manifest.stored_size_bytes, plain_bytes=size_bytes)
+    fetching = case.rates.fetch_seconds(stored_bytes=snapshot.summary.stored_size_bytes, plain_bytes=size_bytes)
     terms = old_cluster + choice.terms + case.terms(fit, source_bytes=size_bytes)
     named = flags_naming(options.selector, str(snapshot.id), behind)
     later = writes_after_restore_point(

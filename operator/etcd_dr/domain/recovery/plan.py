@@ -18,9 +18,10 @@ from typing import Any, Literal, get_args
 from pydantic import AwareDatetime, Field
 
 from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.surroundings import Difference
-from etcd_dr.domain.records import Digest, canonical_json
+from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, Statement
 from etcd_dr.domain.recovery.candidate import Candidate, Way

@@ -298,7 +298,7 @@ def make_plan(
     makes_new = candidate.way in (Way.REBUILD, Way.RESTORE)
     if makes_new and assessment.server is None:
         new = _new_cluster(case, candidate, token=origin.token, lost_files=lost_files)
-    is_watched = any(s.manifest.watched is not None for s in case.snapshots)
+    is_watched = any(s.summary.watched is not None for s in case.snapshots)
     steps = StepList(assessment, saves=not is_watched and (new is not None or knows_store))
     volumes = Reservation.of(case)
     reserved = volumes if candidate.way is Way.RESERVE else None

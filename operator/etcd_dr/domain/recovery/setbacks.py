@@ -332,7 +332,7 @@ def is_behind_a_silent_one(view: ClusterView, looks: Sequence[NodeLook]) -> bool
 def own_snapshots(snapshots: Sequence[Snapshot], cluster_ids: Collection[int]) -> list[Snapshot]:
     """Return the snapshots that were taken of the cluster under any of these ids."""
     known = {id_text(each) for each in cluster_ids}
-    return [s for s in snapshots if s.manifest.source.kind != "import" and s.manifest.source.cluster_id in known]
+    return [s for s in snapshots if s.summary.source_kind != "import" and s.summary.cluster_id in known]
 
 
 def highest_moment(

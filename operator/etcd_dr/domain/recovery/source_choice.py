@@ -300,7 +300,7 @@ def choose_snapshot(
     Raises SnapshotNotFound, SnapshotAmbiguous where `options` name none.
     """
     choice = _with_log(_choose_snapshot(catalogue, known_cluster_ids, options, logged), logged)
-    caution = catalogue.cautions.get(choice.snapshot.manifest.id) if choice.snapshot is not None else None
+    caution = catalogue.cautions.get(choice.snapshot.summary.id) if choice.snapshot is not None else None
     return choice if caution is None else replace(choice, warnings=(caution.message,))
 
 
@@ -387,7 +387,7 @@ def _choose_snapshot(
 
 def is_foreign(snapshot: Snapshot, known_cluster_ids: tuple[int, ...]) -> bool:
     """Tell whether the snapshot names a cluster that is not this one. Where no id is known, none is foreign."""
-    found = parse_id_text(snapshot.manifest.source.cluster_id)
+    found = parse_id_text(snapshot.summary.cluster_id)
     return bool(known_cluster_ids) and found is not None and found not in known_cluster_ids
 
 
@@ -398,7 +398,7 @@ def _refusal(
         return f"the snapshot is damaged: {snapshot.damage}"
     if is_foreign(snapshot, known) and not options.foreign_snapshot:
         ours = ", ".join(id_text(value) for value in known)
-        return f"the snapshot is from etcd cluster {snapshot.manifest.source.cluster_id}, but this cluster is {ours}"
+        return f"the snapshot is from etcd cluster {snapshot.summary.cluster_id}, but this cluster is {ours}"
     if is_asked_for:
         return ""
     if not snapshot.is_proven:
@@ -406,7 +406,7 @@ def _refusal(
             "the snapshot is not verified", "To verify it, run:", ShellCommand(f"etcd-dr snapshot verify {snapshot.id}")
         )
     source = snapshot.manifest.source
-    is_watched = snapshot.manifest.watched is not None
+    is_watched = snapshot.summary.watched is not None
     if source.cluster_id is not None or source.kind == "talos" or (is_watched and not is_mixed):
         return ""
     why = (

@@ -214,14 +214,14 @@ def decide_retention(
             one_is_coming=one_is_coming and counts is (catalogue.new_beginning is None),
         )
     for begun in find_new_beginnings(catalogue.snapshots):
-        shows[begun.last.manifest.id] = "last snapshot before the cluster was bootstrapped again with empty data"
-        shows[begun.first.manifest.id] = "first snapshot after the cluster was bootstrapped again with empty data"
-    decisions = [_also_kept(each, shows.get(each.snapshot.manifest.id)) for each in decisions]
+        shows[begun.last.summary.id] = "last snapshot before the cluster was bootstrapped again with empty data"
+        shows[begun.first.summary.id] = "first snapshot after the cluster was bootstrapped again with empty data"
+    decisions = [_also_kept(each, shows.get(each.snapshot.summary.id)) for each in decisions]
     if catalogue.unsigned:
-        unsigned = {each.manifest.id for each in catalogue.unsigned}
+        unsigned = {each.summary.id for each in catalogue.unsigned}
         together = _decisions(catalogue.everything, policy, cluster=catalogue.cluster, now=now)
         newest = catalogue.newest_proven
-        decisions += [_without_claims(each, newest) for each in together if each.snapshot.manifest.id in unsigned]
+        decisions += [_without_claims(each, newest) for each in together if each.snapshot.summary.id in unsigned]
     decisions.sort(key=lambda each: each.snapshot.order)
     return RetentionPlan(cluster=catalogue.cluster, decisions=tuple(decisions), unreadable=catalogue.unreadable)
 
@@ -244,19 +244,19 @@ def _decisions(
 ) -> list[RetentionDecision]:
     """Decide about these snapshots by one another, oldest first."""
     snapshots = sorted(found, key=lambda s: s.order, reverse=True)
-    reasons: dict[str, list[KeepReason]] = {snapshot.manifest.id: [] for snapshot in snapshots}
+    reasons: dict[str, list[KeepReason]] = {snapshot.summary.id: [] for snapshot in snapshots}
     judged = []
     shown_by = misdated(snapshots)
     for snapshot in snapshots:
         peculiar = list(_peculiarities(snapshot, cluster=cluster, now=now))
-        if other := shown_by.get(snapshot.manifest.id):
+        if other := shown_by.get(snapshot.summary.id):
             peculiar.append(
                 KeepReason(
                     ReasonCode.MISDATED,
                     f"unreliable timestamp: the file's modification time conflicts with snapshot {other.id}",
                 )
             )
-        reasons[snapshot.manifest.id] += peculiar
+        reasons[snapshot.summary.id] += peculiar
         if not any(reason.code is not ReasonCode.PINNED for reason in peculiar):
             judged.append(snapshot)
     newest = next((snapshot for snapshot in judged if snapshot.is_proven), None)
@@ -265,8 +265,8 @@ def _decisions(
     if changes is not None and changes.log.spans:
         rules.append(_needed_by(changes, judged, policy))
     for snapshot in judged:
-        reasons[snapshot.manifest.id] += [reason for rule in rules if (reason := rule(snapshot))]
-    return [_decision(snapshot, reasons[snapshot.manifest.id]) for snapshot in reversed(snapshots)]
+        reasons[snapshot.summary.id] += [reason for rule in rules if (reason := rule(snapshot))]
+    return [_decision(snapshot, reasons[snapshot.summary.id]) for snapshot in reversed(snapshots)]
 
 
 def _decision(snapshot: Snapshot, reasons: Sequence[KeepReason]) -> RetentionDecision:
@@ -292,12 +292,12 @@ def _peculiarities(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterat
     if snapshot.pin is not None:
         why = f": {snapshot.pin.reason}" if snapshot.pin.reason else ""
         yield KeepReason(ReasonCode.PINNED, f"pinned by {snapshot.pin.by}{why}")
-    if snapshot.manifest.cluster != cluster:
-        yield KeepReason(ReasonCode.OTHER_CLUSTER, f"the manifest belongs to cluster {snapshot.manifest.cluster!r}")
-    if is_ahead(snapshot.manifest.taken_at, now=now):
+    if snapshot.summary.cluster != cluster:
+        yield KeepReason(ReasonCode.OTHER_CLUSTER, f"the manifest belongs to cluster {snapshot.summary.cluster!r}")
+    if is_ahead(snapshot.summary.taken_at, now=now):
         yield KeepReason(
             ReasonCode.FUTURE,
-            f"dated in the future ({snapshot.manifest.taken_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC)",
+            f"dated in the future ({snapshot.summary.taken_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC)",
         )
 
 
@@ -309,13 +309,13 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
         return
     newest = proven[0]
     spared = {
-        snapshot.manifest.id: place for place, snapshot in enumerate(proven[: max(policy.min_restore_points, 1)], 1)
+        snapshot.summary.id: place for place, snapshot in enumerate(proven[: max(policy.min_restore_points, 1)], 1)
     }
 
     def restore_point(snapshot: Snapshot) -> KeepReason | None:
-        if snapshot.manifest.id == newest.manifest.id:
+        if snapshot.summary.id == newest.summary.id:
             return KeepReason(ReasonCode.NEWEST_PROVEN, "newest verified snapshot")
-        place = spared.get(snapshot.manifest.id)
+        place = spared.get(snapshot.summary.id)
         return (
             KeepReason(ReasonCode.RESTORE_POINT, f"verified restore point ({place} of {len(spared)})")
             if place
@@ -325,18 +325,18 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
     def unproven_gap(snapshot: Snapshot) -> KeepReason | None:
         if snapshot.order <= newest.order:
             return None
-        return KeepReason(ReasonCode.UNPROVEN_GAP, f"newer than the newest verified snapshot, {newest.manifest.id}")
+        return KeepReason(ReasonCode.UNPROVEN_GAP, f"newer than the newest verified snapshot, {newest.summary.id}")
 
     def clock_behind(snapshot: Snapshot) -> KeepReason | None:
-        mine = snapshot.manifest
-        theirs = newest.manifest
-        if mine.source.cluster_id is None or mine.source.cluster_id != theirs.source.cluster_id:
+        mine = snapshot.summary
+        theirs = newest.summary
+        if mine.cluster_id is None or mine.cluster_id != theirs.cluster_id:
             return None
-        if mine.database.revision <= theirs.database.revision or snapshot.order > newest.order:
+        if mine.revision <= theirs.revision or snapshot.order > newest.order:
             return None
         return KeepReason(
             ReasonCode.CLOCK_BEHIND,
-            f"possible clock error: has a higher revision ({mine.database.revision}) than the newest verified snapshot",
+            f"possible clock error: has a higher revision ({mine.revision}) than the newest verified snapshot",
         )
 
     yield from (restore_point, unproven_gap, clock_behind, _evidence(judged))
@@ -345,8 +345,8 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
 def _evidence(judged: Sequence[Snapshot]) -> _Rule:
     """Keep what shows that a recovery works; what failed since shows nothing."""
     sound = [snapshot for snapshot in judged if not snapshot.is_damaged]
-    drills = [(s, p) for s in sound if (p := s.newest_proofs.get(ProofLevel.RESTORABLE)) is not None and p.passed]
-    opened = [(at, s) for s in sound if s.manifest.is_encrypted and (at := s.opened_at) is not None]
+    drills = [(s, p) for s in sound if (p := s.drill) is not None and p.passed]
+    opened = [(at, s) for s in sound if s.summary.is_encrypted and (at := s.opened_at) is not None]
     found = {
         "used by the latest successful drill": [(p.at, s) for s, p in drills],
         "used by the latest drill that measured an RTO": [
@@ -358,10 +358,10 @@ def _evidence(judged: Sequence[Snapshot]) -> _Rule:
     for what, dated in found.items():
         if dated:
             _, snapshot = max(dated, key=lambda pair: (pair[0], pair[1].order))
-            shows.setdefault(snapshot.manifest.id, what)
+            shows.setdefault(snapshot.summary.id, what)
 
     def evidence(snapshot: Snapshot) -> KeepReason | None:
-        what = shows.get(snapshot.manifest.id)
+        what = shows.get(snapshot.summary.id)
         return KeepReason(ReasonCode.EVIDENCE, what) if what else None
 
     return evidence
@@ -372,7 +372,7 @@ def _needed_by(changes: KeptLog, judged: Sequence[Snapshot], policy: RetentionPo
     needed = bases_to_keep(changes, judged[::-1], time_zone=policy.time_zone)
 
     def base(snapshot: Snapshot) -> KeepReason | None:
-        what = needed.get(snapshot.manifest.id)
+        what = needed.get(snapshot.summary.id)
         return KeepReason(ReasonCode.CHANGES, what) if what else None
 
     return base
@@ -398,7 +398,7 @@ def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
         return lambda snapshot: snapshot.taken_at.astimezone(policy.time_zone).strftime(pattern)
 
     return (
-        _CountedRule(ReasonCode.LAST, policy.keep_last, lambda snapshot: snapshot.manifest.id),
+        _CountedRule(ReasonCode.LAST, policy.keep_last, lambda snapshot: snapshot.summary.id),
         # With its offset, because the hour that a clock change repeats is two hours.
         _CountedRule(ReasonCode.HOURLY, policy.keep_hourly, local("%Y-%m-%d %H:00 %z")),
         _CountedRule(ReasonCode.DAILY, policy.keep_daily, local("%Y-%m-%d")),
@@ -427,9 +427,9 @@ class _CountedRule:
             members = list(group)
             best = min(members, key=_worth)
             counted += best.is_proven
-            kept[best.manifest.id] = self._keeping(best, bucket, counted)
-            stands_for |= {snapshot.manifest.id: best.manifest.id for snapshot in members}
-        return lambda snapshot: kept.get(snapshot.manifest.id) or self._removing(stands_for.get(snapshot.manifest.id))
+            kept[best.summary.id] = self._keeping(best, bucket, counted)
+            stands_for |= {snapshot.summary.id: best.summary.id for snapshot in members}
+        return lambda snapshot: kept.get(snapshot.summary.id) or self._removing(stands_for.get(snapshot.summary.id))
 
     @property
     def _word(self) -> str:
@@ -512,7 +512,7 @@ def expected_stay(
 
     def last(days: int) -> str:
         """Return why the last one that is left then is kept; empty: none is."""
-        reasons = [f"{each.id}: {each.reasons[0]}" for each in plan(days).kept if each.snapshot.manifest.id in ids]
+        reasons = [f"{each.id}: {each.reasons[0]}" for each in plan(days).kept if each.snapshot.summary.id in ids]
         return reasons[-1] if reasons else ""
 
     if why := last(_HORIZON_DAYS):
@@ -545,5 +545,5 @@ def _moments(policy: RetentionPolicy, *, now: datetime, then: datetime, interval
 def _as_if_taken(like: Snapshot, at: datetime) -> Snapshot:
     """Return a proven snapshot as if it had been taken at another time, and never drilled."""
     proofs = tuple(like.newest_proofs[level] for level in (ProofLevel.STORED, ProofLevel.INTACT))
-    manifest = like.manifest.but(id=str(SnapshotId.create(at, "0" * 12)), taken_at=at, finished_at=at)
-    return Snapshot(manifest, proofs)
+    manifest = like.manifest.replace(id=str(SnapshotId.create(at, "0" * 12)), taken_at=at, finished_at=at)
+    return Snapshot.of(manifest, proofs)

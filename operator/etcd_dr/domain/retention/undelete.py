@@ -54,7 +54,7 @@ def plan_undelete(
 ) -> UndeletePlan:
     """Return the objects to restore. `hidden_objects` are all hidden objects of the cluster."""
     snapshot_ids = {snapshot.snapshot_id for snapshot in catalogue.hidden}
-    snapshot_ids |= {snapshot.manifest.id for snapshot in catalogue.everything}
+    snapshot_ids |= {snapshot.summary.id for snapshot in catalogue.everything}
     return UndeletePlan(
         snapshots=catalogue.hidden,
         snapshot_objects=tuple(_snapshot_objects(layout, hidden_objects, snapshot_ids)),

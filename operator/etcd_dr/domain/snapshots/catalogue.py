@@ -24,8 +24,11 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Literal
 
+from pydantic import AwareDatetime
+
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.records import Digest, StoredRecord
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import Standing, Vouching
 from etcd_dr.domain.snapshots.cautions import Caution, find_cautions
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
@@ -56,7 +59,7 @@ class Attestation(StoredRecord):
     `previous` field."""
 
     version: Literal[1] = 1
-    at: datetime
+    at: AwareDatetime
     by: str
     objects: Mapping[str, Digest]
     """The SHA-256 of the stored manifest and of each verification result, by name relative to the snapshot's folder."""
@@ -69,7 +72,7 @@ class ClusterMarker(StoredRecord):
     version: Literal[1] = 1
     cluster: str
     etcd_cluster_ids: tuple[str, ...]
-    created_at: datetime
+    created_at: AwareDatetime
     created_by: str
 
 
@@ -84,18 +87,18 @@ def misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> M
     if not doubtful:
         return {}
     sure = [s for s in ordered if not _is_doubtful(s, now)]
-    highest = list(accumulate((s.manifest.database.revision for s in sure), max))
+    highest = list(accumulate((s.summary.revision for s in sure), max))
     found = {}
     for snapshot in doubtful:
-        place = bisect_right(highest, snapshot.manifest.database.revision)
+        place = bisect_right(highest, snapshot.summary.revision)
         if place < len(sure) and sure[place].order < snapshot.order:
-            found[snapshot.manifest.id] = sure[place]
+            found[snapshot.summary.id] = sure[place]
     return found
 
 
 def _is_doubtful(snapshot: Snapshot, now: datetime | None) -> bool:
-    is_wrong = now is not None and is_ahead(snapshot.manifest.taken_at, now=now)
-    return is_wrong or snapshot.manifest.labels.get(TIME_LABEL) in _ONLY_THE_FILE
+    is_wrong = now is not None and is_ahead(snapshot.summary.taken_at, now=now)
+    return is_wrong or snapshot.summary.labels.get(TIME_LABEL) in _ONLY_THE_FILE
 
 
 def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> tuple[Snapshot, ...]:
@@ -106,7 +109,7 @@ def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) 
         return tuple(sorted(listed, key=attrgetter("order")))
 
     def place(snapshot: Snapshot) -> tuple[tuple[datetime, datetime, str], bool, tuple[datetime, datetime, str]]:
-        other = shown_by.get(snapshot.manifest.id)
+        other = shown_by.get(snapshot.summary.id)
         return (other or snapshot).order, other is None, snapshot.order
 
     return tuple(sorted(listed, key=place))
@@ -119,7 +122,7 @@ def expired(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
     A newer file is there: that the newest one is gone is news. A pinned one is left out, because
     somebody wanted to keep it.
     """
-    watched = [each for each in snapshots if each.manifest.watched is not None]
+    watched = [each for each in snapshots if each.summary.watched is not None]
     last = max((place for place, each in enumerate(watched) if not each.is_gone), default=0)
     return tuple(each for each in watched[:last] if each.is_gone and not each.is_pinned)
 
@@ -136,7 +139,7 @@ class NewestSnapshots(StoredRecord):
     def followed_by(self, newest: EarlierSnapshot, names: tuple[EarlierSnapshot, ...]) -> NewestSnapshots:
         """Return it with a snapshot more, whose manifest names these."""
         known = {newest.id, *(each.id for each in names)}
-        return self.but(snapshots=(*(s for s in self.snapshots if s.id not in known), newest))
+        return self.replace(snapshots=(*(s for s in self.snapshots if s.id not in known), newest))
 
 
 class PastProof(StoredRecord):
@@ -144,7 +147,7 @@ class PastProof(StoredRecord):
 
     level: ProofLevel
     result: ProofResult
-    at: datetime
+    at: AwareDatetime
     rto_seconds: float | None = None
     """The recovery time, if a drill measured it."""
 
@@ -157,9 +160,9 @@ class RemovedSnapshot(StoredRecord):
     version: Literal[1] = 1
     id: str
     cluster: str
-    taken_at: datetime
-    finished_at: datetime
-    removed_at: datetime
+    taken_at: AwareDatetime
+    finished_at: AwareDatetime
+    removed_at: AwareDatetime
     removed_by: str
     reason: str
     revision: int
@@ -255,12 +258,12 @@ class Catalogue:
     def is_signed_unasked(self) -> bool:
         """Whether its snapshots are signed, and nobody is named here whose signatures count: a
         configuration may have lost that."""
-        return any(s.manifest.previous and s.vouching.standing is Standing.NOT_ASKED for s in self.snapshots)
+        return any(s.summary.previous and s.vouching.standing is Standing.NOT_ASKED for s in self.snapshots)
 
     @cached_property
     def lost_ids(self) -> frozenset[str]:
         """The ids of which nothing is left in the store."""
-        there = {each.manifest.id for each in self.everything} | {each.name for each in self.unreadable}
+        there = {each.summary.id for each in self.everything} | {each.name for each in self.unreadable}
         return frozenset(each.snapshot_id for each in self.vanished) - there
 
     def trusting(self, snapshot_ids: Collection[str]) -> Catalogue:
@@ -311,7 +314,7 @@ class Catalogue:
     @cached_property
     def drills(self) -> tuple[tuple[Snapshot, Proof], ...]:
         """Each snapshot that was drilled with its newest drill, the latest drill first."""
-        found = [(s, drill) for s in self.snapshots if (drill := s.newest_proofs.get(ProofLevel.RESTORABLE))]
+        found = [(s, drill) for s in self.snapshots if (drill := s.drill)]
         return tuple(sorted(found, key=lambda pair: pair[1].at, reverse=True))
 
     @property

@@ -38,15 +38,15 @@ def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
     for snapshot in snapshots:
         beginning = next((each for each in beginnings if each.includes(snapshot)), None)
         if beginning is not None:
-            cautions[snapshot.manifest.id] = _emptied_cluster(snapshot, beginning)
-        elif snapshot.manifest.is_safety_snapshot:
-            cautions[snapshot.manifest.id] = _before_recovery(snapshot)
+            cautions[snapshot.summary.id] = _emptied_cluster(snapshot, beginning)
+        elif snapshot.summary.is_safety_snapshot:
+            cautions[snapshot.summary.id] = _before_recovery(snapshot)
     return cautions
 
 
 def _emptied_cluster(snapshot: Snapshot, beginning: NewBeginning) -> Caution:
-    keys = count(snapshot.manifest.database.live_keys, "key")
-    earlier_keys = count(beginning.last.manifest.database.live_keys, "key")
+    keys = count(snapshot.summary.live_keys, "key")
+    earlier_keys = count(beginning.last.summary.live_keys, "key")
     return Caution(
         CautionKind.EMPTIED_CLUSTER,
         f"snapshot {snapshot.id} was taken after the cluster had lost its data, and contains only {keys}. "

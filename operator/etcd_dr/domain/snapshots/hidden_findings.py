@@ -25,7 +25,7 @@ def judge_hidden(catalogue: Catalogue) -> Judgement | None:
     usable = catalogue.newest_proven
     is_newest_hidden = usable is None or newest.taken_at >= usable.taken_at
     summary = _summarize(catalogue.hidden)
-    if usable is not None and is_newest_hidden and usable.manifest.id != newest.snapshot_id:
+    if usable is not None and is_newest_hidden and usable.summary.id != newest.snapshot_id:
         summary += f". A recovery would use the older snapshot {usable.id}"
     them = for_count(len(catalogue.hidden), "the snapshot", "the snapshots")
     return Judgement(

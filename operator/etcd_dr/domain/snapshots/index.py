@@ -1,138 +1,214 @@
-"""The index of a catalogue: what the records of many snapshots say, in one object (docs/stored-format.md, index).
+"""The catalog index, which caches the records of many snapshots in one object (see docs/stored-format.md).
 
-- The records stay the truth. An entry counts only while a listing shows the very objects that it was made from, by
-  their names, sizes and times. So an index that is old, or that older releases know nothing of, is merely of less use.
-- It has only snapshots of which nothing is to be said but what their records say: not pinned, with their data, all
-  readable, and no time to come.
-- An entry names the keys whose signatures were checked for it. Where signers are trusted by name, it counts only if
-  all of them are, and the index's own signer too.
-- Blocks never change, and are made from records, never from other blocks.
+- The records remain authoritative. An entry is valid only while the store lists the same object names, sizes and times
+  as when the entry was created. An outdated index is therefore slower, but never wrong.
+- A snapshot is not indexed if it is pinned, unreadable, missing its data or dated in the future.
+- An entry lists the keys that signed its records. If trusted signers are configured, those keys and the key that
+  signed the index must all be trusted.
+- Blocks are immutable. They are always built from the original records, never from other blocks.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Sequence
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cache, cached_property
-from itertools import accumulate, pairwise
-from typing import Literal
+from enum import Enum
+from functools import cache, cached_property, lru_cache
+from inspect import get_annotations
+from typing import Any, Literal, NamedTuple, get_args, get_type_hints
 
-from etcd_dr.domain.columns import Columns, packed, shape
-from etcd_dr.domain.records import Count, Digest, StoredRecord
+from pydantic import AwareDatetime, ConfigDict, NonNegativeInt, TypeAdapter
+
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import Vouching
-from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.proof import Proof
-from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotRecords
+from etcd_dr.domain.snapshots.summary import SnapshotSummary
+from etcd_dr.errors import ManifestInvalid
 
 BLOCK_ENTRIES = 256
+_MAX_DECOMPRESSED_BYTES = 512 << 20
+"""A limit for each part of a block. It allows for a full block of manifests of the maximum size."""
 
 
-class IndexEntry(StoredRecord):
-    """One snapshot in the index."""
+class IndexEntry(NamedTuple):
+    """The summary of one snapshot, with the data needed to check that the entry is current and trusted."""
 
     listing: str
-    """A digest of the names, sizes and times of the objects in its folder."""
-    manifest: Manifest
-    proof_count: Count
+    """A digest of the names, sizes and times of the objects in the snapshot's folder."""
+    summary: SnapshotSummary
     digest: str
-    """What later manifests name it by."""
+    """The manifest's digest, which later manifests use to refer to it."""
     signed_by: str
-    """The public key that vouches for the manifest; empty: a record of it is not signed by a known one."""
+    """The public key that signed the manifest. Empty if any of the snapshot's records has no known signer."""
     is_later: bool
-    """Whether that key signed `vouched.json`, and not the manifest."""
+    """Whether that key signed `vouched.json` instead of the manifest."""
     keys: tuple[str, ...]
-    """All that vouch for any of its records."""
+    """The public keys that signed any of the snapshot's records."""
 
 
-class BlockFacts(StoredRecord):
-    """The number of entries in one block, and the sizes of the columns for the entries and for their verification
-    results."""
+_ENTRIES = TypeAdapter(list[IndexEntry], config=ConfigDict(defer_build=True))
 
-    entries: Count
-    entry_bytes: tuple[Count, ...]
-    proof_bytes: tuple[Count, ...]
+
+class BlockSizes(StoredRecord):
+    """The sizes of the two zlib-compressed parts of a block."""
+
+    entries_bytes: NonNegativeInt
+    """The size of the first part, a JSON array with a summary of each snapshot."""
+    records_bytes: NonNegativeInt
+    """The size of the second part, which has one JSON line with the complete records of each snapshot."""
 
 
 class IndexHead(StoredRecord):
-    """The header of the `index` object, stored as its first line. The rest of the object contains the index entries,
-    which are grouped into blocks and stored as compressed columns."""
+    """The header of the `index` object, stored as its first line. The rest of the object contains the blocks."""
 
     version: Literal[1] = 1
-    at: datetime
+    at: AwareDatetime
     """An upper bound on the times in the indexed records."""
     shape: str
     """Identifies the record fields that the writer knew. A reader with different fields ignores the index."""
-    blocks: tuple[BlockFacts, ...]
+    blocks: tuple[BlockSizes, ...]
     digest: Digest
     """Digest of all bytes after this line."""
 
 
-@cache
-def own_shape() -> str:
-    return shape(IndexEntry, Proof)
-
-
 class IndexBlock:
-    """Some hundred snapshots. Raises ManifestInvalid where `body` is not what `facts` say."""
+    """Up to `BLOCK_ENTRIES` snapshots. The entries are parsed immediately, and the complete records on demand.
 
-    def __init__(self, facts: BlockFacts, body: bytes | memoryview, *, subject: str) -> None:
-        self.facts = facts
+    Raises ManifestInvalid if the entries cannot be parsed. `subject` is the URL of the index, for error messages.
+    """
+
+    def __init__(self, sizes: BlockSizes, body: bytes | memoryview, *, subject: str) -> None:
+        self.sizes = sizes
         self.body = body
-        ends = accumulate((*facts.entry_bytes, *facts.proof_bytes), initial=0)
-        view = memoryview(body)
-        columns = [view[begin:end] for begin, end in pairwise(ends)]
-        width = len(facts.entry_bytes)
-        self.entries = Columns(IndexEntry, columns[:width], rows=facts.entries, subject=subject)
-        self.listings: Sequence[str] = self.entries["listing"]
-        self._first_proofs = [*accumulate(self.entries["proof_count"], initial=0)]
-        self._proofs = Columns(Proof, columns[width:], rows=self._first_proofs[-1], subject=subject)
+        self.subject = subject
+        try:
+            self.entries = _ENTRIES.validate_json(_decompress(body[: sizes.entries_bytes]))
+        except (ValueError, zlib.error) as error:
+            raise _damaged_index_error(subject) from error
+        self.listings = [entry.listing for entry in self.entries]
         self._snapshots: dict[int, Snapshot] = {}
 
     @classmethod
-    def of(cls, snapshots: Sequence[tuple[IndexEntry, Sequence[Proof]]], *, subject: str) -> IndexBlock:
-        entries = [*packed(IndexEntry, [entry for entry, _ in snapshots])]
-        proofs = [*packed(Proof, [proof for _, own in snapshots for proof in own])]
-        sizes = {"entry_bytes": tuple(map(len, entries)), "proof_bytes": tuple(map(len, proofs))}
-        return cls(BlockFacts(entries=len(snapshots), **sizes), b"".join(entries + proofs), subject=subject)
+    def of(cls, snapshots: Sequence[tuple[IndexEntry, SnapshotRecords]], *, subject: str) -> IndexBlock:
+        entries_part = zlib.compress(_ENTRIES.dump_json([entry for entry, _ in snapshots]))
+        # Unset fields are omitted, because a missing `previous` field differs from an empty one.
+        lines = [records.model_dump_json(exclude_unset=True) for _, records in snapshots]
+        records_part = zlib.compress("\n".join(lines).encode())
+        sizes = BlockSizes(entries_bytes=len(entries_part), records_bytes=len(records_part))
+        return cls(sizes, entries_part + records_part, subject=subject)
 
     def snapshot(self, row: int, vouching: Vouching) -> Snapshot:
-        """Return the same object each time, so that what was worked out of it stays known."""
-        known = self._snapshots.get(row)
-        if known is None or known.vouching != vouching:
-            proofs = tuple(map(self._proofs.record, range(*self._first_proofs[row : row + 2])))
-            known = self._snapshots[row] = Snapshot(self.entries["manifest"][row], proofs, vouching=vouching)
-        return known
+        """Return the snapshot in the given row. The object is reused, so that it keeps its cached properties."""
+        snapshot = self._snapshots.get(row)
+        if snapshot is None or snapshot.vouching != vouching:
+            snapshot = Snapshot(self.entries[row].summary, IndexedRecords(self, row), vouching=vouching)
+            self._snapshots[row] = snapshot
+        return snapshot
+
+
+@dataclass(frozen=True, slots=True)
+class IndexedRecords:
+    """The location of a snapshot's complete records in the index."""
+
+    block: IndexBlock
+    row: int
+
+    def load(self) -> SnapshotRecords:
+        """Parse the records. Raises ManifestInvalid if the block is damaged."""
+        try:
+            return _parse_records(self.block, self.row)
+        except (ValueError, IndexError, zlib.error) as error:
+            raise _damaged_index_error(self.block.subject) from error
 
 
 @dataclass(frozen=True)
 class CatalogueIndex:
-    """The blocks of one cluster, as they were at a time."""
+    """The index blocks of one cluster, as of the time `at`."""
 
     at: datetime
     blocks: tuple[IndexBlock, ...] = ()
 
     @cached_property
     def rows(self) -> dict[str, tuple[IndexBlock, int]]:
-        """Where each snapshot stands, by the digest of its listing."""
+        """The block and row of each snapshot, keyed by the digest of its listing."""
         return {listing: (block, row) for block in self.blocks for row, listing in enumerate(block.listings)}
 
     @property
     def head(self) -> IndexHead:
-        facts = tuple(block.facts for block in self.blocks)
-        digest = _digest(block.body for block in self.blocks)
-        return IndexHead(at=self.at, shape=own_shape(), blocks=facts, digest=digest)
+        return IndexHead(
+            at=self.at,
+            shape=_schema_fingerprint(),
+            blocks=tuple(block.sizes for block in self.blocks),
+            digest=_digest(block.body for block in self.blocks),
+        )
 
     @classmethod
     def of(cls, head: IndexHead, body: memoryview, *, subject: str) -> CatalogueIndex | None:
-        """Return what is stored; None: it is damaged, or of a release with other records. Raises ManifestInvalid."""
-        if head.shape != own_shape() or head.digest != _digest([body]):
+        """Parse a stored index, or return None if its digest or schema does not match. Raises ManifestInvalid."""
+        if head.shape != _schema_fingerprint() or head.digest != _digest([body]):
             return None
-        ends = accumulate((sum(each.entry_bytes) + sum(each.proof_bytes) for each in head.blocks), initial=0)
-        placed = zip(head.blocks, pairwise(ends), strict=True)
-        blocks = (IndexBlock(facts, body[begin:end], subject=subject) for facts, (begin, end) in placed)
+        blocks = []
+        start = 0
+        for sizes in head.blocks:
+            end = start + sizes.entries_bytes + sizes.records_bytes
+            blocks.append(IndexBlock(sizes, body[start:end], subject=subject))
+            start = end
         return cls(head.at, tuple(blocks))
+
+
+# Both caches are small, so that memory use stays bounded if a caller reads every manifest of a large catalog.
+@lru_cache(maxsize=BLOCK_ENTRIES)
+def _parse_records(block: IndexBlock, row: int) -> SnapshotRecords:
+    return SnapshotRecords.model_validate_json(_record_lines(block)[row])
+
+
+@lru_cache(maxsize=4)
+def _record_lines(block: IndexBlock) -> list[bytes]:
+    return _decompress(block.body[block.sizes.entries_bytes :]).split(b"\n")
+
+
+def _decompress(data: bytes | memoryview) -> bytes:
+    return zlib.decompressobj().decompress(data, _MAX_DECOMPRESSED_BYTES)
+
+
+def _damaged_index_error(subject: str) -> ManifestInvalid:
+    return ManifestInvalid(
+        "cannot parse the snapshot index: a block is damaged",
+        subject=subject,
+        next_step="The index is only a cache of other records. Delete it, and the next snapshot will rebuild it.",
+    )
+
+
+@cache
+def _schema_fingerprint() -> str:
+    """Return a hash of the fields of all indexed types.
+
+    A writer drops the fields that it does not know, so its index is valid only for readers with the same fields.
+    """
+    names = [*_schema_names(IndexEntry), *_schema_names(SnapshotRecords)]
+    return hashlib.sha256("\n".join(names).encode()).hexdigest()[:16]
+
+
+def _schema_names(annotation: Any) -> Iterator[str]:
+    """Yield the field names and enum values of a type and of all types nested in it."""
+    for argument in get_args(annotation):
+        yield from _schema_names(argument)
+    if not isinstance(annotation, type):
+        return
+    if issubclass(annotation, Enum):
+        yield from (member.value for member in annotation)
+        return
+    if issubclass(annotation, StoredRecord):
+        fields = get_annotations(annotation, eval_str=True)  # Excludes the attributes of pydantic's base class.
+    else:
+        fields = get_type_hints(annotation)
+    for name, field_type in fields.items():
+        yield name
+        yield from _schema_names(field_type)
 
 
 def _digest(pieces: Iterable[bytes | memoryview]) -> Digest:

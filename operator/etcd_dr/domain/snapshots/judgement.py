@@ -118,9 +118,9 @@ def judge_clock(catalogue: Catalogue, *, now: datetime) -> Judgement | None:
     Where the store shows the wrong clock, the store's time counts.
     """
     newest = catalogue.newest_proven
-    if newest is None or not is_ahead(newest.manifest.taken_at, now=now):
+    if newest is None or not is_ahead(newest.summary.taken_at, now=now):
         return None
-    said_at = newest.manifest.taken_at
+    said_at = newest.summary.taken_at
     taken_at = newest.taken_at
     told = f"snapshot {newest.id} is dated {ahead_words(said_at, now=now)}"
     if is_ahead(taken_at, now=now):
@@ -462,7 +462,7 @@ def changes_in(snapshots: Sequence[Snapshot]) -> Iterator[Judgement]:
 
 
 def _is_compared(snapshot: Snapshot) -> bool:
-    return snapshot.is_proven and snapshot.manifest.source.kind != "import"
+    return snapshot.is_proven and snapshot.summary.source_kind != "import"
 
 
 def _alarms(newest: Manifest) -> Iterator[Judgement]:

@@ -128,7 +128,7 @@ def needed_keys(
         found.append(
             NeededKey(
                 recipients=tuple(sorted(frozenset.intersection(*(lock for _, lock in opened)))),
-                snapshot_ids=tuple(dict.fromkeys(each.manifest.id for each, _ in opened)),
+                snapshot_ids=tuple(dict.fromkeys(each.summary.id for each, _ in opened)),
                 total=len(snapshots),
                 newest_at=opened[-1][0].taken_at,
                 is_at_hand=False if keys.recipients and not keys.untold else None,

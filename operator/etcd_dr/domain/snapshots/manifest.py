@@ -13,9 +13,12 @@ from datetime import datetime, timedelta
 from shlex import quote
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
+from pydantic import AfterValidator, AwareDatetime, Field, NonNegativeInt
+
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.surroundings import Expectations
-from etcd_dr.domain.records import NOTHING, UNLESS_DEFAULT, Checked, Count, Digest, StoredRecord
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.usage import StoredUsage
 
 if TYPE_CHECKING:
@@ -105,7 +108,7 @@ class StageFacts(StoredRecord):
     `no-trailer`, the reader must append the SHA-256 of the database."""
 
     name: str
-    parameters: Mapping[str, str | int | tuple[str, ...]] = NOTHING
+    parameters: Mapping[str, str | int | tuple[str, ...]] = Field(default_factory=dict)
 
 
 def recipients_of(stages: Sequence[StageFacts]) -> frozenset[str]:
@@ -125,19 +128,13 @@ def plugin_of(recipient: str) -> str:
     return found[1].lower() if found else ""
 
 
-def _permissions(mode: int) -> int:
-    if not 0 <= mode <= 0o777:
-        raise ValueError("must be at least 0" if mode < 0 else "must be at most 511")
-    return mode
-
-
 class CompanionEntry(StoredRecord):
     """The metadata of one companion file. `mode` contains its permission bits as an integer."""
 
     name: str
     """The name in the form `<origin>/<path>`, where the origin is a node or `local`."""
-    size_bytes: Count
-    mode: Annotated[int, Checked(_permissions)] = 0o600
+    size_bytes: NonNegativeInt
+    mode: int = Field(default=0o600, ge=0, le=0o777)
 
 
 class MissingCompanion(StoredRecord):
@@ -151,9 +148,9 @@ class CompanionsFacts(StoredRecord):
     """What is known of the object `companions`. Its plain form is a tar archive."""
 
     plain_digest: Digest
-    plain_size_bytes: Count
+    plain_size_bytes: NonNegativeInt
     stored_digest: Digest
-    stored_size_bytes: Count
+    stored_size_bytes: NonNegativeInt
     stages: tuple[StageFacts, ...]
     files: tuple[CompanionEntry, ...]
     missing: tuple[MissingCompanion, ...] = ()
@@ -168,8 +165,8 @@ class KeyFileTrial(StoredRecord):
 
     name: str
     """The file's name in the format for companion files, even if the file is not stored."""
-    tried: Count
-    opened: Count
+    tried: NonNegativeInt
+    opened: NonNegativeInt
     problem: str = ""
     """Why the file does not decrypt every object, such as `has no key aescbc key1`."""
     is_in_use: bool = False
@@ -249,8 +246,8 @@ class WatchedFile(StoredRecord):
     """The URL of the store that contains the file, for display only."""
     name: str
     """The file's key, relative to that store's prefix."""
-    size_bytes: Count
-    modified_at: datetime
+    size_bytes: NonNegativeInt
+    modified_at: AwareDatetime
     """The modification time that the store reports, in seconds."""
 
 
@@ -264,21 +261,12 @@ class EarlierSnapshot(StoredRecord):
     """The public key that signed that manifest."""
 
 
-class _Untold(tuple[EarlierSnapshot, ...]):
-    """No snapshots, in a manifest of a release that named none."""
-
-    __slots__ = ()
-
-
-UNTOLD = _Untold()
-
-
 class LateTime(StoredRecord):
     """A time in which the store did not have what was written: nothing younger than `since` was there
     until the end of it."""
 
-    since: datetime
-    until: datetime
+    since: AwareDatetime
+    until: AwareDatetime
 
 
 class ComparedChanges(StoredRecord):
@@ -291,7 +279,7 @@ class ComparedChanges(StoredRecord):
     up_to: int | None = None
     """The last revision that was compared, which is where the change log ended shortly before the snapshot. None means
     the snapshot's revision."""
-    records: Count
+    records: NonNegativeInt
     """The number of the snapshot's records that were looked up in the change log."""
     agrees: bool
     """Whether the change log matches the snapshot. If false, no change of this recording with a higher revision than
@@ -326,10 +314,10 @@ class Manifest(StoredRecord):
     etcd-dr can look up this information without reading the snapshot's data."""
 
     version: Literal[1] = 1
-    id: Annotated[str, Checked(_snapshot_id)]
+    id: Annotated[str, AfterValidator(_snapshot_id)]
     cluster: str
-    taken_at: Annotated[datetime, Checked(_possible)]
-    finished_at: Annotated[datetime, Checked(_possible)]
+    taken_at: Annotated[AwareDatetime, AfterValidator(_possible)]
+    finished_at: Annotated[AwareDatetime, AfterValidator(_possible)]
     taken_by: str
     """The `user@host` that took the snapshot, or the user who requested it from the operator."""
     tool_version: str
@@ -353,7 +341,7 @@ class Manifest(StoredRecord):
     """Whether the store guaranteed put-if-absent for this manifest."""
     fencing: int | None = None
     """The term of the cluster's lease when the snapshot was taken, or None if no lease was used."""
-    labels: Mapping[str, str] = NOTHING
+    labels: Mapping[str, str] = Field(default_factory=dict)
     """Labels that the user or an import added."""
     companions: CompanionsFacts | None = None
     """The companion files, or None if the snapshot has no companion files."""
@@ -364,17 +352,17 @@ class Manifest(StoredRecord):
     """The environment that the snapshot depends on, or None if an earlier release took the snapshot."""
     watched: WatchedFile | None = None
     """The location of the data of an external backup, or None if the data is stored next to this manifest."""
-    is_confirmed: Annotated[bool, UNLESS_DEFAULT] = False
+    is_confirmed: bool = Field(default=False, exclude_if=lambda value: not value)
     """Whether a user confirmed that this data belongs to the cluster, with `--accept-new-cluster-id` or by running a
     recovery."""
-    previous: tuple[EarlierSnapshot, ...] = UNTOLD
+    previous: tuple[EarlierSnapshot, ...] = ()
     """The earlier signed snapshots that no other manifest lists yet, usually one. This chain reveals a deleted
     snapshot."""
     changes: ComparedChanges | None = None
     """The result of comparing the change log with this snapshot, or None if this process recorded no change log."""
-    usage: Annotated[StoredUsage | None, UNLESS_DEFAULT] = None
+    usage: StoredUsage | None = Field(default=None, exclude_if=lambda value: value is None)
     """The database usage by key prefix, or None if an earlier release took the snapshot."""
-    proofs_at_commit: Mapping[str, dict[str, Any]] = NOTHING
+    proofs_at_commit: Mapping[str, dict[str, Any]] = Field(default_factory=dict)
     """The verification results that were written before the manifest, by object name, so that a listing does not have
     to read those objects. Each result is parsed only when it is used, because other releases can have other levels."""
 
@@ -389,11 +377,6 @@ class Manifest(StoredRecord):
     @property
     def is_safety_snapshot(self) -> bool:
         return SAFETY_LABEL in self.labels
-
-    @property
-    def is_by_hand(self) -> bool:
-        """Whether a person imported its file. One that is only watched is a backup like ours."""
-        return self.source.kind == "import" and self.watched is None
 
     def is_of(self, members: Collection[int], *, raft_index: int, at: datetime) -> bool:
         """Whether it was taken of the cluster that has these members now, by their ids alone.

@@ -52,7 +52,7 @@ class NewBeginning:
     @property
     def words(self) -> str:
         """What happened, for a person."""
-        had, has = (each.manifest.database.live_keys for each in (self.last, self.first))
+        had, has = (each.summary.live_keys for each in (self.last, self.first))
         return (
             f"the cluster has lost its data and was bootstrapped again with empty data. Snapshot {self.first.id} has "
             f"only {count(has, 'key')}. The last snapshot from before the loss is {self.last.id}, with "
@@ -67,7 +67,7 @@ class NewBeginning:
         """Whether a snapshot was taken while the cluster was without its data, even if it has recovered since."""
         if self.ended_by is not None and snapshot.order >= self.ended_by.order:
             return False
-        return snapshot.order >= self.first.order and not snapshot.manifest.is_by_hand
+        return snapshot.order >= self.first.order and not snapshot.summary.is_imported
 
 
 def find_new_beginnings(snapshots: Iterable[Snapshot]) -> tuple[NewBeginning, ...]:
@@ -79,11 +79,11 @@ def find_new_beginnings(snapshots: Iterable[Snapshot]) -> tuple[NewBeginning, ..
     for snapshot in snapshots:
         if (
             not snapshot.is_proven
-            or snapshot.manifest.is_by_hand
+            or snapshot.summary.is_imported
             or (before and _are_of_two_clusters(before, snapshot))
         ):
             continue
-        database = snapshot.manifest.database
+        database = snapshot.summary
         goes_on = before is None or is_one_history(before, snapshot)
         is_restored = not goes_on and _is_restored(database.revision, database.consistent_index)
         if before and found and not found[-1].is_over:
@@ -120,10 +120,10 @@ def lacks_its_data(
     """
     from etcd_dr.domain.cluster import id_text  # noqa: PLC0415 - a list of snapshots knows no members
 
-    if good is None or good.manifest.is_by_hand or _is_restored(revision, entries):
+    if good is None or good.summary.is_imported or _is_restored(revision, entries):
         return False
-    then = good.manifest.database
-    is_same_id = good.manifest.source.cluster_id in (None, id_text(cluster_id))
+    then = good.summary
+    is_same_id = good.summary.cluster_id in (None, id_text(cluster_id))
     since = revision - then.revision
     index = then.consistent_index
     # A busy new cluster is soon at a higher revision, and its log had less beside what makes revisions.
@@ -151,8 +151,8 @@ def _is_fewer(snapshot: Snapshot, other: Snapshot) -> bool:
     has = snapshot.lasting_keys
     had = other.lasting_keys
     if has is None or had is None:
-        has = snapshot.manifest.database.live_keys
-        had = other.manifest.database.live_keys
+        has = snapshot.summary.live_keys
+        had = other.summary.live_keys
     return has < (had if _is_other_kubernetes(snapshot, other) else _ABOUT_ALL * had)
 
 
@@ -161,16 +161,16 @@ def _is_other_kubernetes(snapshot: Snapshot, other: Snapshot) -> bool:
     own = snapshot.content
     if known is None or own is None:
         return False
-    return known.likeness(own, cluster=snapshot.manifest.cluster, records_at=lambda _: {}) is Likeness.OTHER
+    return known.likeness(own, cluster=snapshot.summary.cluster, records_at=lambda _: {}) is Likeness.OTHER
 
 
 def is_confirmed(snapshot: Snapshot) -> bool:
     """Whether a person stands up for its data. The tripwire pins, too."""
-    return snapshot.manifest.is_confirmed or (snapshot.pin is not None and snapshot.pin.fall is None)
+    return snapshot.summary.is_confirmed or (snapshot.pin is not None and snapshot.pin.fall is None)
 
 
 def _are_of_two_clusters(one: Snapshot, other: Snapshot) -> bool:
     """Whether these are files of another tool that keeps several clusters in one place."""
-    if one.manifest.watched is None or other.manifest.watched is None:
+    if one.summary.watched is None or other.summary.watched is None:
         return False
-    return have_no_member_in_common(one.manifest.topology, other.manifest.topology)
+    return have_no_member_in_common(one.summary.external_topology, other.summary.external_topology)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime
 from typing import Annotated, Any, Literal
 
-from etcd_dr.domain.records import Checked, StoredRecord
+from pydantic import AwareDatetime, BeforeValidator
+
+from etcd_dr.domain.records import StoredRecord
 
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # an RFC 1123 label
 _MOST_NAMESPACES = 3
@@ -28,10 +29,10 @@ class KeyFall(StoredRecord):
     data exists."""
 
     keys_before: int
-    before_at: datetime
+    before_at: AwareDatetime
     keys_after: int
-    at: datetime
-    namespaces: Annotated[tuple[str, ...], Checked(some_namespaces, is_first=True)] = ()
+    at: AwareDatetime
+    namespaces: Annotated[tuple[str, ...], BeforeValidator(some_namespaces)] = ()
 
     @property
     def lost(self) -> int:
@@ -48,7 +49,7 @@ class Pin(StoredRecord):
     record is unreadable. The `fall` field is set if a mass deletion occurred after the snapshot was taken."""
 
     version: Literal[1] = 1
-    at: datetime
+    at: AwareDatetime
     by: str
     reason: str = ""
     fall: KeyFall | None = None

@@ -23,11 +23,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Literal, Protocol, TypeVar
 
+from pydantic import AwareDatetime, ConfigDict, Field
+
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import parse_time_text, time_text
 from etcd_dr.domain.nodes.surroundings import Expectations
-from etcd_dr.domain.records import Checked, Digest, StoredRecord
+from etcd_dr.domain.records import StoredRecord
 
 if TYPE_CHECKING:
     from etcd_dr.domain.snapshots.manifest import Manifest
@@ -69,7 +72,7 @@ class ProofOrigin(StrEnum):
 class HashKvWitness(StoredRecord):
     """What one live member answered when it was asked for the hash at the file's revision."""
 
-    refuses_others = True
+    model_config = ConfigDict(extra="forbid")
 
     member: str
     revision: int
@@ -78,19 +81,13 @@ class HashKvWitness(StoredRecord):
     file_hash: int
 
 
-def _some_findings(found: tuple[str, ...]) -> tuple[str, ...]:
-    if len(found) > _MOST_FINDINGS:
-        raise ValueError(f"must have at most {_MOST_FINDINGS} entries")
-    return found
-
-
 class Proof(StoredRecord):
     """The result of one verification."""
 
     version: Literal[1] = 1
     level: ProofLevel
     result: ProofResult
-    at: datetime
+    at: AwareDatetime
     made_from: ProofOrigin
     """The copy that was verified: the scratch file written during the snapshot, or the downloaded `data` object."""
     detail: str
@@ -100,7 +97,7 @@ class Proof(StoredRecord):
     stored_digest: Digest | None = None
     witnesses: tuple[HashKvWitness, ...] = ()
     """For the level `consistent`, the members that were queried."""
-    findings: Annotated[tuple[str, ...], Checked(_some_findings)] = ()
+    findings: tuple[str, ...] = Field(default=(), max_length=_MOST_FINDINGS)
     """The code and location of each instance of damage."""
     drill: DrillRecord | None = None
     """For the level `restorable`, the measurements of the drill."""
@@ -184,7 +181,7 @@ class DrilledMoment(StoredRecord):
     """
 
     revision: int
-    at: datetime | None = None
+    at: AwareDatetime | None = None
     """The time at which the last applied change was received."""
     changes: int = 0
     """The number of changes that were applied to the snapshot."""

@@ -102,10 +102,10 @@ def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
 
 def is_one_history(older: Snapshot, newer: Snapshot) -> bool:
     """Return whether the newer one is the older one and what was written since: no recovery, and no other cluster."""
-    then = older.manifest.database
-    now = newer.manifest.database
+    then = older.summary
+    now = newer.summary
     revisions = now.revision - then.revision
-    if older.manifest.source.cluster_id != newer.manifest.source.cluster_id or revisions < 0:
+    if older.summary.cluster_id != newer.summary.cluster_id or revisions < 0:
         return False
     if now.consistent_index is None:
         return not _looks_raised(older, newer)
@@ -115,7 +115,7 @@ def is_one_history(older: Snapshot, newer: Snapshot) -> bool:
 def _looks_raised(older: Snapshot, newer: Snapshot) -> bool:
     """Judge by the compaction, which a restore marks at the raised revision. Kubernetes keeps the last five minutes."""
     then = revision_of(older)
-    now = newer.manifest.database
+    now = newer.summary
     since = now.revision - now.compact_revision
     is_behind = now.compact_revision - then >= LEAST_BUMP
     return is_behind and since * _seconds_between(older, newer) < _SHORTEST_SECONDS * (now.revision - then)
@@ -141,7 +141,7 @@ def written_by(revision: int, *, entries: int | None) -> Written:
 def written_in(snapshots: Sequence[Snapshot]) -> Iterator[Written]:
     """Yield what was written to each snapshot's database. They are oldest first."""
     for older, newer in zip((None, *snapshots), snapshots, strict=False):
-        database = newer.manifest.database
+        database = newer.summary
         entries = database.consistent_index
         if entries is None and older is not None and _looks_raised(older, newer):
             entries = database.revision - database.compact_revision
@@ -158,7 +158,7 @@ class History:
     def leaves_out(self, snapshot: Snapshot, revision: int) -> bool:
         """Whether what was at a revision behind a snapshot is no earlier state of this history, but
         what another one had meanwhile."""
-        return revision > self.written.after and snapshot not in self.snapshots and not snapshot.manifest.is_by_hand
+        return revision > self.written.after and snapshot not in self.snapshots and not snapshot.summary.is_imported
 
 
 def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[History]:
@@ -170,9 +170,9 @@ def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapp
     """
     found: list[History] = []
     for snapshot, written in zip(snapshots, written_in(snapshots), strict=True):
-        if snapshot.manifest.is_by_hand:
+        if snapshot.summary.is_imported:
             continue
-        up_to = max(written.up_to, logged.get(snapshot.manifest.id, 0))
+        up_to = max(written.up_to, logged.get(snapshot.summary.id, 0))
         own = next((each for each in reversed(found) if _goes_on(each.snapshots[-1], snapshot)), None)
         if own is None:
             found.append(History((snapshot,), Written(_restored_from(written, found), up_to)))
@@ -184,8 +184,8 @@ def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapp
 
 def _goes_on(older: Snapshot, newer: Snapshot) -> bool:
     """Whether two are of one log, also where one does not tell its cluster's id, as Talos does not."""
-    ids = {each.manifest.source.cluster_id for each in (older, newer)} - {None}
-    then, now = (each.manifest.database.consistent_index for each in (older, newer))
+    ids = {each.summary.cluster_id for each in (older, newer)} - {None}
+    then, now = (each.summary.consistent_index for each in (older, newer))
     if len(ids) > 1 or then is None or now is None:
         return is_one_history(older, newer)
     return 0 <= revision_of(newer) - revision_of(older) <= now - then
@@ -218,4 +218,4 @@ def revisions_between(written: Iterable[Written], *, after: int, up_to: int) -> 
 
 def revision_of(snapshot: Snapshot) -> int:
     """Return the revision that etcd has after loading it."""
-    return snapshot.manifest.database.revision
+    return snapshot.summary.revision

@@ -25,12 +25,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from itertools import islice, pairwise
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Literal
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim
+from pydantic import AwareDatetime, NonNegativeFloat
 
-from etcd_dr.domain.records import AtLeast0, StoredRecord, invalid_record
+from etcd_dr.domain.records import StoredRecord, invalid_record
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.text import is_ahead
@@ -143,7 +144,7 @@ def choose_for_reverification(snapshots: Iterable[Snapshot], *, fraction: float,
 
 def _proven_at(snapshot: Snapshot) -> datetime:
     """Return when its newest conclusive `stored` proof was made."""
-    proof = snapshot.newest_proofs.get(ProofLevel.STORED)
+    proof = snapshot.newest_results.get(ProofLevel.STORED)
     if proof is None or proof.result is ProofResult.INCONCLUSIVE:
         return _NEVER
     return proof.at
@@ -151,7 +152,7 @@ def _proven_at(snapshot: Snapshot) -> datetime:
 
 def _was_reverified(snapshot: Snapshot, *, since: datetime) -> bool:
     """Whether a run verified it within the period; the proof made when it was taken is not one of a run."""
-    proof = snapshot.newest_proofs.get(ProofLevel.STORED)
+    proof = snapshot.newest_results.get(ProofLevel.STORED)
     return proof is not None and proof.at > since and proof.at > snapshot.finished_at
 
 
@@ -162,13 +163,13 @@ class SlotClaim(StoredRecord):
 
     version: Literal[1] = 1
     cluster: str
-    slot: datetime
+    slot: AwareDatetime
     """The scheduled time, without jitter."""
     holder: str
     fencing: int | None = None
-    life_seconds: Annotated[float, AtLeast0]
+    life_seconds: NonNegativeFloat
     """After another replica has observed the claim for this long, it takes over the slot."""
-    claimed_at: datetime
+    claimed_at: AwareDatetime
     token: str
 
     def gives_way_to(self, *, holder: str, fencing: int | None, watched_seconds: float) -> bool:
@@ -187,10 +188,10 @@ class SlotDecision(StoredRecord):
 
     version: Literal[1] = 1
     cluster: str
-    slot: datetime
+    slot: AwareDatetime
     holder: str
     fencing: int | None = None
-    decided_at: datetime
+    decided_at: AwareDatetime
     manifest: Manifest
     """The manifest that has been committed or is about to be committed."""
 

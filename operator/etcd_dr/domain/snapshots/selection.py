@@ -388,7 +388,7 @@ def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None
     hidden = [
         snapshot.snapshot_id
         for snapshot in catalogue.hidden
-        if snapshot.snapshot_id != after.manifest.id
+        if snapshot.snapshot_id != after.summary.id
         and after.taken_at <= snapshot.taken_at
         and (until is None or snapshot.taken_at <= until)
     ]
@@ -526,6 +526,6 @@ def _not_found(
 
 
 def _names(snapshots: Sequence[Snapshot]) -> str:
-    named = [f"{s.id} (revision {s.manifest.database.revision})" for s in snapshots[:_MOST_NAMED]]
+    named = [f"{s.id} (revision {s.summary.revision})" for s in snapshots[:_MOST_NAMED]]
     more = len(snapshots) - len(named)
     return ", ".join(named) + (f" and {more} more" if more else "")

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from functools import cached_property
 from types import MappingProxyType
+from typing import Protocol
 
 from etcd_dr.domain.cluster_content import ClusterContent
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import NOT_ASKED, Vouching
-from etcd_dr.domain.snapshots.manifest import Manifest, recipients_of
+from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import (
     HIGHEST_FIRST,
@@ -24,6 +26,7 @@ from etcd_dr.domain.snapshots.proof import (
     are_proving,
     newest_by_level,
 )
+from etcd_dr.domain.snapshots.summary import SnapshotSummary, VerificationSummary
 
 
 class DataPresence(StrEnum):
@@ -34,15 +37,31 @@ class DataPresence(StrEnum):
     SIZE_DIFFERS = "size-differs"
 
 
-@dataclass(frozen=True)
+class SnapshotRecords(StoredRecord):
+    """A snapshot's manifest and its verification results, oldest first."""
+
+    manifest: Manifest
+    proofs: tuple[Proof, ...]
+
+    def load(self) -> SnapshotRecords:
+        return self
+
+
+class RecordSource(Protocol):
+    """Provides a snapshot's complete records, either from memory or by decompressing them from the index."""
+
+    def load(self) -> SnapshotRecords: ...
+
+
+@dataclass(frozen=True, eq=False)
 class Snapshot:
     """One committed snapshot. `proofs` are in order of time; `data` is newer than any of them.
 
     No `slots`: what its proofs say is worked out once. Metrics, rules and pages ask thousands of them again and again.
     """
 
-    manifest: Manifest
-    proofs: tuple[Proof, ...] = ()
+    summary: SnapshotSummary
+    records: RecordSource
     pin: Pin | None = None
     data: DataPresence = DataPresence.PRESENT
     clock_lead: timedelta = timedelta(0)
@@ -50,9 +69,58 @@ class Snapshot:
     vouching: Vouching = NOT_ASKED
     """Who vouches for its manifest, and so for all that this names."""
 
+    @classmethod
+    def of(
+        cls,
+        manifest: Manifest,
+        proofs: tuple[Proof, ...] = (),
+        pin: Pin | None = None,
+        data: DataPresence = DataPresence.PRESENT,
+        clock_lead: timedelta = timedelta(0),
+        *,
+        vouching: Vouching = NOT_ASKED,
+    ) -> Snapshot:
+        records = SnapshotRecords(manifest=manifest, proofs=proofs)
+        return cls(SnapshotSummary.of(manifest, proofs), records, pin, data, clock_lead, vouching)
+
+    def with_records(self, *, manifest: Manifest | None = None, proofs: tuple[Proof, ...] | None = None) -> Snapshot:
+        """Return a copy with a different manifest or different verification results."""
+        records = SnapshotRecords(manifest=manifest or self.manifest, proofs=self.proofs if proofs is None else proofs)
+        return replace(self, summary=SnapshotSummary.of(records.manifest, records.proofs), records=records)
+
+    def without_proofs(self) -> Snapshot:
+        """Return a copy that has no verification results, without parsing the records."""
+        return replace(self, summary=self.summary._replace(verifications=()))
+
+    def __eq__(self, other: object) -> bool:
+        """Compare by content, regardless of whether the records come from the index."""
+        if not isinstance(other, Snapshot):
+            return NotImplemented
+        return (
+            self.summary.id == other.summary.id
+            and self.summary.verifications == other.summary.verifications
+            and self.pin == other.pin
+            and self.data == other.data
+            and self.clock_lead == other.clock_lead
+            and self.vouching == other.vouching
+            and (self.records is other.records or self.records.load() == other.records.load())
+        )
+
+    def __hash__(self) -> int:
+        return hash(self.summary.id)
+
+    @property
+    def manifest(self) -> Manifest:
+        """The complete manifest. It may have to be parsed first, so use `summary` in a loop over a catalog."""
+        return self.records.load().manifest
+
+    @property
+    def proofs(self) -> tuple[Proof, ...]:
+        return self.records.load().proofs if self.summary.verifications else ()
+
     @property
     def id(self) -> SnapshotId:
-        return self.manifest.snapshot_id
+        return SnapshotId.parse(self.summary.id)
 
     @property
     def taken_at(self) -> datetime:
@@ -65,14 +133,14 @@ class Snapshot:
     @property
     def lasting_keys(self) -> int | None:
         """How many live keys it has that do not run out by themselves; None: nobody has counted the others."""
-        expects = self.manifest.expects
-        return None if expects is None or expects.events is None else self.manifest.database.live_keys - expects.events
+        events = self.summary.event_keys
+        return None if events is None else self.summary.live_keys - events
 
     @property
     def restorable_since(self) -> datetime:
         """When it could be restored first: when it was finished, or the other tool had written its
         file, whenever we read that."""
-        watched = self.manifest.watched
+        watched = self.summary.watched
         return self.finished_at if watched is None else min(watched.modified_at, self.finished_at)
 
     @property
@@ -85,17 +153,16 @@ class Snapshot:
 
         `taken_at` counts whole seconds: of two that were begun in one second, the one that was finished later is newer.
         """
-        manifest = self.manifest
+        summary = self.summary
         lead = self.clock_lead
         if not lead:
-            return manifest.taken_at, manifest.finished_at, manifest.id
-        return manifest.taken_at - lead, manifest.finished_at - lead, manifest.id
+            return summary.taken_at, summary.finished_at, summary.id
+        return summary.taken_at - lead, summary.finished_at - lead, summary.id
 
     @property
     def stored_bytes(self) -> int:
         """What its data and its companions take in the store; the manifest and the proofs are not counted."""
-        companions = self.manifest.companions
-        return self.manifest.stored_size_bytes + (companions.stored_size_bytes if companions is not None else 0)
+        return self.summary.stored_size_bytes + (self.summary.companions_bytes or 0)
 
     @property
     def expects(self) -> Expectations | None:
@@ -109,17 +176,28 @@ class Snapshot:
         said = (self.manifest.expects, *(proof.expects for proof in self.proofs))
         return next((each.content for each in said if each is not None and each.content is not None), None)
 
-    @cached_property
+    @property
     def is_encrypted(self) -> bool:
-        return self.manifest.is_encrypted
+        return self.summary.is_encrypted
 
     @cached_property
     def locks(self) -> tuple[frozenset[str], ...]:
         """The recipients of its data, and those of its companions where they are others. Any one of each opens it;
         none: there is nothing encrypted, or nobody wrote down to whom."""
-        companions = self.manifest.companions
-        parts = (self.manifest.stages, companions.stages if companions is not None else ())
-        return tuple(dict.fromkeys(found for stages in parts if (found := recipients_of(stages))))
+        parts = dict.fromkeys((self.summary.recipients, self.summary.companions_recipients))
+        return tuple(frozenset(recipients) for recipients in parts if recipients)
+
+    @cached_property
+    def newest_results(self) -> Mapping[ProofLevel, VerificationSummary]:
+        """The summaries of `newest_proofs`, which are available without parsing the records."""
+        return newest_by_level(self.summary.verifications)
+
+    @property
+    def drill(self) -> Proof | None:
+        """The verification result of the newest drill, or None if the snapshot was never drilled."""
+        if ProofLevel.RESTORABLE not in self.newest_results:
+            return None
+        return self.newest_proofs[ProofLevel.RESTORABLE]
 
     @cached_property
     def newest_proofs(self) -> Mapping[ProofLevel, Proof]:
@@ -138,7 +216,7 @@ class Snapshot:
     @cached_property
     def damage(self) -> str:
         """What is wrong with it, for a person; empty where nothing is known to be."""
-        if self.is_gone and (watched := self.manifest.watched) is not None:
+        if self.is_gone and (watched := self.summary.watched) is not None:
             return (
                 f"the file {watched.name} no longer exists in {watched.store}, or clusters[].watch does not point to "
                 "that location"
@@ -147,9 +225,11 @@ class Snapshot:
             return "the snapshot data is missing from the store"
         if self.data is DataPresence.SIZE_DIFFERS:
             return (
-                f"the size of the snapshot data differs from the {self.manifest.stored_size_bytes} bytes that were "
+                f"the size of the snapshot data differs from the {self.summary.stored_size_bytes} bytes that were "
                 "written"
             )
+        if all(newest.result is not ProofResult.FAILED for newest in self.newest_results.values()):
+            return ""
         failed = [p for p in self.newest_proofs.values() if p.result is ProofResult.FAILED]
         return "; ".join(f"{proof.level}: {proof.detail}" for proof in failed)
 
@@ -161,7 +241,7 @@ class Snapshot:
     @property
     def was_proven(self) -> bool:
         """Whether its proofs alone, which know nothing of what happened to the data since, say that it is proven."""
-        return are_proving(self.newest_proofs)
+        return are_proving(self.newest_results)
 
     @cached_property
     def opened_at(self) -> datetime | None:
@@ -171,8 +251,8 @@ class Snapshot:
         """
         opened = (
             proof.at
-            for proof in self.proofs
-            if proof.passed and proof.made_from is ProofOrigin.STORED_OBJECT and proof.level is not ProofLevel.STORED
+            for proof in self.summary.verifications
+            if proof.passed and proof.origin is ProofOrigin.STORED_OBJECT and proof.level is not ProofLevel.STORED
         )
         return max(opened, default=None)
 
@@ -181,5 +261,5 @@ class Snapshot:
         """The highest level that passed, or None; a damaged snapshot has none."""
         if self.is_damaged:
             return None
-        newest = self.newest_proofs
+        newest = self.newest_results
         return next((level for level in HIGHEST_FIRST if level in newest and newest[level].passed), None)

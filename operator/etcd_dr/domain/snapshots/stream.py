@@ -8,7 +8,7 @@ import struct
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.errors import StreamBroken
 from etcd_dr.hints import ShellCommand, hint
 

@@ -97,14 +97,13 @@ def fall_since(snapshot: Snapshot | None, reading: KeyReading, terms: TripwireTe
     """Return the fall from a snapshot to a count of all keys; None: no such fall, or they cannot be compared."""
     if snapshot is None or snapshot.lasting_keys is None:
         return None
-    database = snapshot.manifest.database
-    source = snapshot.manifest.source
+    summary = snapshot.summary
     apart = reading.at - snapshot.taken_at
     is_comparable = (
-        source.cluster_id == id_text(reading.cluster_id)
-        and database.revision <= reading.revision
+        summary.cluster_id == id_text(reading.cluster_id)
+        and summary.revision <= reading.revision
         and timedelta(0) <= apart <= _SNAPSHOT_AGE
-        and not _is_raised(reading, database.revision, applied_index=database.consistent_index, apart=apart)
+        and not _is_raised(reading, summary.revision, applied_index=summary.consistent_index, apart=apart)
     )
     if not is_comparable:
         return None
@@ -118,7 +117,7 @@ def fall_between_snapshots(catalogue: Catalogue, terms: TripwireTerms) -> KeyFal
         return None
     older, newer = proven
     is_comparable = (
-        older.manifest.source.cluster_id is not None
+        older.summary.cluster_id is not None
         and is_one_history(older, newer)
         and newer.taken_at - older.taken_at <= _SNAPSHOT_AGE
     )
@@ -142,7 +141,7 @@ def is_of_what_is_left(snapshot: Snapshot, fall: KeyFall) -> bool:
 
 def _keys_of(snapshot: Snapshot) -> int:
     """Return how many keys it has, without the events as far as they are known."""
-    return snapshot.manifest.database.live_keys if snapshot.lasting_keys is None else snapshot.lasting_keys
+    return snapshot.summary.live_keys if snapshot.lasting_keys is None else snapshot.lasting_keys
 
 
 def is_known(catalogue: Catalogue, fall: KeyFall) -> bool:

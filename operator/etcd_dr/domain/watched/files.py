@@ -23,8 +23,10 @@ from itertools import pairwise
 from os.path import commonprefix
 from typing import Literal
 
+from pydantic import AwareDatetime, Field
+
 from etcd_dr.domain.backup_names import DAY_AND_ZONE, clocks_of, clocks_of_days, read_file_name, series_of
-from etcd_dr.domain.records import NOTHING, StoredRecord
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import WatchedFile, member_marks
 from etcd_dr.domain.watched.classification import (
@@ -79,8 +81,8 @@ class BadFile(StoredRecord):
 
     name: str
     size_bytes: int
-    modified_at: datetime
-    taken_at: datetime
+    modified_at: AwareDatetime
+    taken_at: AwareDatetime
     code: str
     reason: str
     next_step: str = ""
@@ -189,12 +191,12 @@ class WatchLedger(StoredRecord):
 
     version: Literal[1] = 1
     store: str
-    looking_since: datetime
+    looking_since: AwareDatetime
     """The time of the first scan of the store."""
-    removed_until: datetime | None = None
+    removed_until: AwareDatetime | None = None
     """The time of the newest backup that the other tool has deleted, or None if it has not deleted any."""
     bad: tuple[BadFile, ...] = ()
-    passed_over: Mapping[str, int] = NOTHING
+    passed_over: Mapping[str, int] = Field(default_factory=dict)
     """The number of skipped files in each category."""
     beyond_limit: int = 0
     """The number of older files that are not read."""
@@ -228,8 +230,8 @@ def clusters_in(catalogue: Catalogue) -> tuple[WatchedCluster, ...]:
     """Return the clusters that the watched files are of, that of the newest first; empty: it is one."""
     groups: list[_Group] = []
     for snapshot in reversed(catalogue.snapshots):
-        watched = snapshot.manifest.watched
-        topology = snapshot.manifest.topology
+        watched = snapshot.summary.watched
+        topology = snapshot.summary.external_topology
         marks = set(member_marks(topology)) if watched is not None else None
         if watched is None or not marks:
             continue
@@ -267,7 +269,7 @@ def learned_interval(catalogue: Catalogue, ledger: WatchLedger | None) -> timede
     It is the gap that nine of ten do not exceed: so a job that rests on weekends is not late on Sundays, and one outage
     does not make it slow. Files of one run, as of several servers, count once.
     """
-    times = [s.taken_at for s in catalogue.snapshots if s.manifest.watched is not None]
+    times = [s.taken_at for s in catalogue.snapshots if s.summary.watched is not None]
     times += [f.taken_at for f in (ledger.faulty if ledger is not None else ())]
     runs: list[datetime] = []
     for moment in sorted(times):
@@ -471,10 +473,10 @@ def classify_bad_files(
         if classifier.is_backup(file.name, Content(file.content)):
             backups_left -= 1
             if backups_left >= 0:
-                kept.append(file.but(is_backup=True))
+                kept.append(file.replace(is_backup=True))
         else:
             group = NameGroup.of(file.name)
             skipped_left[group] -= 1
             if skipped_left[group] >= 0:
-                kept.append(file.but(is_backup=False))
+                kept.append(file.replace(is_backup=False))
     return tuple(kept)

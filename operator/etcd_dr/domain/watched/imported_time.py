@@ -136,12 +136,12 @@ def _not_ahead(moment: datetime, origin: str, *warnings: str, now: datetime) -> 
 def _other_order(catalogue: Catalogue, revision: int, at: datetime, *, later: bool = False) -> Snapshot | None:
     """Return the oldest snapshot that was taken by then and yet has a higher revision; `later`: after
     that, and a lower one."""
-    found = (s for s in catalogue.snapshots if (s.taken_at > at) is later and s.manifest.database.revision != revision)
-    return next((s for s in found if (s.manifest.database.revision < revision) is later), None)
+    found = (s for s in catalogue.snapshots if (s.taken_at > at) is later and s.summary.revision != revision)
+    return next((s for s in found if (s.summary.revision < revision) is later), None)
 
 
 def _contradicted(what: str, clues: TimeClues, other: Snapshot) -> TimeUnknown:
-    theirs = other.manifest.database.revision
+    theirs = other.summary.revision
     return TimeUnknown(
         f"cannot determine when the snapshot was taken: {what} is inconsistent with the revision. The file is at "
         f"revision {clues.revision}, but snapshot {other.id} from {other.taken_at:%Y-%m-%d %H:%M} UTC is at revision "

@@ -89,7 +89,7 @@ def judge_files(ledger: WatchLedger, *, good_at: datetime | None, are_files_list
 
 def padding_of(snapshot: Snapshot) -> PaddingWarning | None:
     """Return the padding warning for an intact external backup, if it has one."""
-    file = snapshot.manifest.watched
+    file = snapshot.summary.watched
     if file is None or not snapshot.is_proven:
         return None
     if file.store.startswith("file://"):
@@ -125,10 +125,10 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
     if not newer:
         return
     newest = max(newer, key=lambda snapshot: snapshot.taken_at)
-    if (earlier := misdated(catalogue.snapshots, now=now).get(newest.manifest.id)) is not None:
+    if (earlier := misdated(catalogue.snapshots, now=now).get(newest.summary.id)) is not None:
         reason = (
-            f"its revision ({newest.manifest.database.revision}) is lower than the revision of the older file "
-            f"{_file_name(earlier)} ({earlier.manifest.database.revision}). The file may be a copy of an old backup, "
+            f"its revision ({newest.summary.revision}) is lower than the revision of the older file "
+            f"{_file_name(earlier)} ({earlier.summary.revision}). The file may be a copy of an old backup, "
             "or the cluster may have been restored between the two backups"
         )
         next_step = (
@@ -136,8 +136,8 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
         )
     elif not catalogue.counts(newest):
         reason = (
-            f"it contains {count(newest.manifest.database.live_keys, 'key')}, but {_file_name(good)} contains "
-            f"{good.manifest.database.live_keys}. The cluster appears to have been bootstrapped again with empty data"
+            f"it contains {count(newest.summary.live_keys, 'key')}, but {_file_name(good)} contains "
+            f"{good.summary.live_keys}. The cluster appears to have been bootstrapped again with empty data"
         )
         next_step = "Check whether the cluster lost its data. Keep the older backup in the meantime."
     else:
@@ -152,7 +152,7 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
 
 
 def _file_name(snapshot: Snapshot) -> str:
-    file = snapshot.manifest.watched
+    file = snapshot.summary.watched
     return plain(file.name) if file is not None else str(snapshot.id)
 
 

@@ -90,7 +90,7 @@ class ChangesBehind:
         self.revision = revision_of(moment.snapshot)
         self.at = moment.snapshot.taken_at
         self.leases: dict[int, int] = {}
-        self.cluster_id = moment.snapshot.manifest.source.cluster_id
+        self.cluster_id = moment.snapshot.summary.cluster_id
         self._is_done = self._is_given_up = False
 
     def give_up(self) -> None:

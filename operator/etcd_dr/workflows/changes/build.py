@@ -33,8 +33,8 @@ from etcd_dr.boltdb.records import LeftOut, NewRecords, OldRecords, Rows, leases
 from etcd_dr.boltdb.source import opened
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment
 from etcd_dr.domain.changes.payload import place_of
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.protobuf import encoded_field, signed
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.domain.snapshots.raised_revisions import is_one_history, revision_of
@@ -109,7 +109,7 @@ class BuiltMoment:
 
 def room_for(moment: Moment) -> int:
     """Return about how large the database of a moment will be, in bytes."""
-    return moment.snapshot.manifest.database.size_bytes + _COMPRESSED * sum(each.size_bytes for each in moment.segments)
+    return moment.snapshot.summary.database_bytes + _COMPRESSED * sum(each.size_bytes for each in moment.segments)
 
 
 def fetch_moment(

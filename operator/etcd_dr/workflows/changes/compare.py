@@ -155,7 +155,7 @@ class ChangeDigests:
 
     def settle(self, snapshot: Snapshot) -> None:
         """Take note of a snapshot that was committed: what was compared with it is forgotten, or the whole stretch is wrong."""
-        compared = snapshot.manifest.changes
+        compared = snapshot.summary.changes
         with self._mutex:
             if compared is None:
                 return
@@ -165,7 +165,7 @@ class ChangeDigests:
             if not compared.agrees:
                 self._wrong_at = snapshot
                 self._forget_all(self._last)
-            elif compared.up_to is not None and snapshot.manifest.database.compact_revision <= compared.up_to:
+            elif compared.up_to is not None and snapshot.summary.compact_revision <= compared.up_to:
                 self._forget_up_to(compared.up_to)  # else what the snapshot lacks is explained by a later one
 
     def _forget_all(self, after: int) -> None:

@@ -30,8 +30,8 @@ from etcd_dr.domain.changes.change_log import (
     SegmentRecord,
 )
 from etcd_dr.domain.changes.retention import covered_segments
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.domain.text import COMPARE_CLOCKS, IN_STEP, ahead_words, is_ahead
 from etcd_dr.errors import (

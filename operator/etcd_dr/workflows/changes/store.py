@@ -37,9 +37,10 @@ from threading import Lock
 from etcd_dr import __version__
 from etcd_dr.domain.changes.change_log import MAX_HEADER_BYTES, PreviousSegment, Segment, SegmentName, SegmentRecord
 from etcd_dr.domain.changes.retention import SegmentRemoval, covered_segments
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.protobuf import encoded_field
-from etcd_dr.domain.records import Digest, canonical_json
+from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.errors import (
@@ -373,7 +374,7 @@ def doubtful_names(catalogue: Catalogue) -> Collection[str]:
     """Return the names of what may be a snapshot that the log needs, and is not known well enough here."""
     unread = {each.name for each in catalogue.unreadable} | {each.name for each in catalogue.uncommitted}
     hidden = {snapshot.snapshot_id for snapshot in catalogue.hidden}
-    return unread | hidden | {each.manifest.id for each in catalogue.unsigned}
+    return unread | hidden | {each.summary.id for each in catalogue.unsigned}
 
 
 def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:

@@ -159,7 +159,7 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
                 take,
                 stages=snapshot.manifest.stages,
                 subject=store.url(key),
-                limit_bytes=snapshot.manifest.database.size_bytes,
+                limit_bytes=snapshot.summary.database_bytes,
             )
     except _Enough:
         return None
@@ -294,7 +294,7 @@ def _snapshot_checks(
     problem = try_key(newest, ports.archive, decoder=ports.decoder)
     if problem:
         yield _fault("key", problem)
-    elif newest.manifest.is_encrypted:
+    elif newest.summary.is_encrypted:
         yield passed("key", f"an available key decrypts {newest.id}")
     else:
         yield passed("key", f"no key is needed for {newest.id}")
@@ -307,7 +307,7 @@ def _snapshot_checks(
         return expected_stay(catalogue, ids, ports.policy, now=now, interval=ports.interval, changes=kept)
 
     checks = (
-        other_keys_check(catalogue.snapshots, ports.keys_at_hand, tried_id=newest.manifest.id, stay_of=stay_of),
+        other_keys_check(catalogue.snapshots, ports.keys_at_hand, tried_id=newest.summary.id, stay_of=stay_of),
         judged_check("drill", judge_drills(catalogue, now=now, max_age=ports.terms.drill_max_age)),
         key_file_check(newest, closed_in(catalogue)),
     )
@@ -404,7 +404,7 @@ def _told(directory: Path, key: str) -> Any:
 
 def _tool_checks(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[KitCheck]:
     """Look for etcd's programs on this machine. `is_in_kit`: the kit's archive brings them."""
-    server = EtcdVersion.parse(newest.manifest.source.etcd_version or "") if newest else None
+    server = EtcdVersion.parse(newest.summary.etcd_version or "") if newest else None
     wanted = f"for etcd {server}" if server else "(the cluster's etcd version is unknown)"
     unpack = (
         f"The kit's archive includes the etcd binaries. Run etcd-dr from that archive, as described in {PAGE_NAME}."
@@ -462,11 +462,11 @@ def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitChec
     if newest is None:
         return passed("archive", found)
     ours = EtcdVersion.parse(program.version)
-    theirs = EtcdVersion.parse(newest.manifest.tool_version)
+    theirs = EtcdVersion.parse(newest.summary.tool_version)
     if ours is not None and theirs is not None and ours < theirs:
         what = f"the archive contains etcd-dr {ours}, which may not fully support snapshots taken by etcd-dr {theirs}"
         return warned("archive", what, _WITH_ARCHIVE)
-    server = EtcdVersion.parse(newest.manifest.source.etcd_version or "")
+    server = EtcdVersion.parse(newest.summary.etcd_version or "")
     try:
         tool = program.restorer.version_for(server)
     except EtcdDrError as error:

@@ -20,7 +20,6 @@ from etcd_dr.domain.layout import time_text
 from etcd_dr.domain.readiness.report import PURPOSE, Month, MonthFacts
 from etcd_dr.domain.readiness.report_rules import was_proven
 from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine, UnreadableEntry
-from etcd_dr.domain.snapshots.manifest import UNTOLD
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import FileExists, ManifestInvalid, ObjectMissing
@@ -79,7 +78,7 @@ def _lines_since(catalogue: Catalogue, lines: Iterable[ListedLine]) -> datetime 
     The first line shows it, and before it a manifest that names earlier snapshots: both began with the same release.
     """
     shown = [each.stored.modified_at for each in lines]
-    shown += [s.finished_at for s in catalogue.snapshots if s.manifest.previous is not UNTOLD]
+    shown += [s.finished_at for s in catalogue.snapshots if s.summary.previous is not None]
     return min(shown, default=None)
 
 

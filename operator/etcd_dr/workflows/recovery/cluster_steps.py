@@ -671,7 +671,7 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, work: Work) -> Facts:
     return {
         "snapshot_id": str(outcome.snapshot.id),
         "proven": level.value if level is not None else None,
-        "revision": outcome.snapshot.manifest.database.revision,
+        "revision": outcome.snapshot.summary.revision,
         "failed_proofs": len(outcome.failed_proofs),
         **({} if outcome.snapshot.vouching.is_enough else {"unsigned": True}),
     }

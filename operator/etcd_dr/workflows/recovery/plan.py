@@ -28,6 +28,7 @@ from etcd_dr.domain.changes.choosing import MomentSelection
 from etcd_dr.domain.changes.payload import Change, PayloadWriter, cut
 from etcd_dr.domain.cluster import EtcdVersion, parse_id_text
 from etcd_dr.domain.database import HashKv
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import ClusterLayout, time_text
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Observation
@@ -35,7 +36,6 @@ from etcd_dr.domain.members.quorum import may_be_electing
 from etcd_dr.domain.nodes.distributions import Server
 from etcd_dr.domain.nodes.owners import to_pause, to_wake
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.recovery.assessing import assess
 from etcd_dr.domain.recovery.assessment import Assessment, Gathered, MemberHash, MemberVerdict, NodeLook, Statement
 from etcd_dr.domain.recovery.candidate import (

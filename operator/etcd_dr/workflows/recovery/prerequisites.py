@@ -102,7 +102,7 @@ def check_plan(
 
 def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
     """Yield the checks that replace `check_plan` if a Talos cluster has quorum. No plan wipes such a cluster."""
-    database_bytes = snapshot.manifest.database.size_bytes
+    database_bytes = snapshot.summary.database_bytes
     yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)
     member, problem = choose_target(assessment, choose_new_members(assessment), database_bytes)
     if member is None:
@@ -161,13 +161,13 @@ def _check_write_access(survey: Survey, archive: Archive) -> KitCheck:
 def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> KitCheck:
     if (error := try_key(snapshot, ports.archive, decoder=ports.decoder)) is not None:
         return failed("key", str(error), error.next_step)
-    is_encrypted = snapshot.manifest.is_encrypted
+    is_encrypted = snapshot.summary.is_encrypted
     return passed("key", "the key decrypts the snapshot" if is_encrypted else "the snapshot is unencrypted")
 
 
 def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
     """Yield one check for each node, and only one for a failure that several nodes share."""
-    needed_bytes = built_bytes(snapshot.manifest.database.size_bytes) if snapshot is not None else 0
+    needed_bytes = built_bytes(snapshot.summary.database_bytes) if snapshot is not None else 0
     failures: dict[str, list[tuple[str, str]]] = {}
     for member in assessment.members:
         name = member.node or member.name

@@ -23,7 +23,7 @@ from etcd_dr.boltdb.examination import bumped_hash_kv
 from etcd_dr.domain.changes.change_log import Moment
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import DATABASE, DatabaseStatus
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.source_choice import server_version
 from etcd_dr.domain.snapshots.proof import room_needed_bytes
 from etcd_dr.domain.snapshots.raised_revisions import bump_for, highest_logged

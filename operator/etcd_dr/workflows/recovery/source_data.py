@@ -32,11 +32,12 @@ from etcd_dr.domain.changes.change_log import ChangeLog, Moment
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.cluster_content import LoginResult, known_users
 from etcd_dr.domain.database import DATABASE, DatabaseStatus, Examination, HashKv
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.surroundings import closed_door, other_users
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
-from etcd_dr.domain.records import Digest, parse_record
+from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.recovery.candidate import LogMoment
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, Preflight, TalosPreflight
@@ -156,7 +157,7 @@ def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work, files: Fi
 def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: Work, files: FileSink) -> None:
     """Write the database to `path`, where a file may be. Raises SnapshotDamaged where the log has not what the plan names any more."""
     archive = work.archive()
-    snapshot = Snapshot(manifest)
+    snapshot = Snapshot.of(manifest)
     log = read_change_log(archive)
     known = read_catalogue(archive)
     if _find(planned, snapshot, log) is None:

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from etcd_dr.domain.cluster import parse_id_text
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.recovery.candidate import Way
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.plan import Plan

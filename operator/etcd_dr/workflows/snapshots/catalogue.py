@@ -129,7 +129,7 @@ def _entries(reader: FolderReader, folders: list[SnapshotFolder]) -> list[Folder
     indexed = from_index(reader.records.archive, folders, now=reader.now)
     read = iter(reader.records.each(reader.read, [f for f, found in zip(folders, indexed, strict=True) if not found]))
     if not reader.with_proofs:
-        indexed = [e._replace(snapshot=replace(e.snapshot, proofs=())) if e and e.snapshot else None for e in indexed]
+        indexed = [e._replace(snapshot=e.snapshot.without_proofs()) if e and e.snapshot else None for e in indexed]
     return [found or next(read) for found in indexed]
 
 
@@ -170,13 +170,13 @@ def _judged(records: RecordReader, entries: list[FolderEntry], named: _NamedSnap
             proofs = snapshot.proofs
             if vouching.is_enough:  # of one that is not, a person sees all that it claims
                 proofs = tuple(proof for proof in proofs if not (proof.passed and id(proof) in entry.unsigned_proofs))
-            snapshot = replace(snapshot, proofs=proofs, vouching=vouching)
+            snapshot = replace(snapshot.with_records(proofs=proofs), vouching=vouching)
         if snapshot.vouching.standing is Standing.SIGNED:
-            manifest = snapshot.manifest
+            summary = snapshot.summary
             digest = entry.digest if read is None else read.digest
             if not snapshot.vouching.is_later:
-                named.add(manifest.previous, by=manifest.id)
-            records.archive.cache.signed[manifest.id] = digest, snapshot.vouching.key
+                named.add(summary.previous or (), by=summary.id)
+            records.archive.cache.signed[summary.id] = digest, snapshot.vouching.key
         yield snapshot
 
 

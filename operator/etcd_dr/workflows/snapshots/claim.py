@@ -76,7 +76,7 @@ def claim_prefix(
             context,
             doubt,
         )
-    extended = marker.but(etcd_cluster_ids=(*marker.etcd_cluster_ids, own_id))
+    extended = marker.replace(etcd_cluster_ids=(*marker.etcd_cluster_ids, own_id))
     archive.write(key, extended)
     return extended, "extended"
 
@@ -191,7 +191,7 @@ class Claim:
         other = closed = ""
         for snapshot in self._stored():
             noted = snapshot.content or EMPTY
-            cluster = snapshot.manifest.cluster
+            cluster = snapshot.summary.cluster
             likeness = noted.likeness(content, cluster=cluster, records_at=records_at)
             if likeness is Likeness.SAME:
                 return likeness, str(snapshot.id)

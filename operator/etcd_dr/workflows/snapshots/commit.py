@@ -19,7 +19,6 @@ from dataclasses import asdict
 from etcd_dr.domain.cluster import Member, id_text
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.records import as_json
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.manifest import (
     DatabaseFacts,
@@ -68,12 +67,12 @@ def commit_snapshot(
     written = {}
     try:
         for proof in proofs:
-            written[str(_append_proof(archive, manifest.snapshot_id, proof))] = as_json(proof)
+            written[str(_append_proof(archive, manifest.snapshot_id, proof))] = proof.model_dump(mode="json")
     except StoreError:
         discard_folder(archive, manifest.snapshot_id)
         raise
     previous = unnamed_snapshots(archive) if archive.store.signatures.own_key else ()
-    manifest = manifest.but(proofs_at_commit=written, previous=previous)
+    manifest = manifest.replace(proofs_at_commit=written, previous=previous)
     if confirm is not None:
         try:
             confirm(manifest)
@@ -87,7 +86,7 @@ def commit_snapshot(
             discard_folder(archive, manifest.snapshot_id)
         raise
     signatures = archive.store.signatures
-    return Snapshot(manifest, tuple(proofs), vouching=signatures.trusts(signatures.own_key) or UNSIGNED)
+    return Snapshot.of(manifest, tuple(proofs), vouching=signatures.trusts(signatures.own_key) or UNSIGNED)
 
 
 def put_manifest(archive: Archive, manifest: Manifest) -> None:

@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.config.cluster import CompanionsSection
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.keys import describe_files
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,

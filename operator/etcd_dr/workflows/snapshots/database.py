@@ -26,7 +26,7 @@ from pathlib import Path
 
 from etcd_dr import __version__, boltdb
 from etcd_dr.domain.database import NEVER_COMPACTED, DatabaseStatus, HashKv, key_of
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.member_choice import ObservedMember, Witnesses, choose_witnesses
 from etcd_dr.domain.snapshots.proof import DrillCheck, HashKvWitness, Proof, ProofLevel, ProofOrigin, ProofResult

@@ -160,7 +160,7 @@ class _Drill:
             ports.context.events.emit("drill.swept", level="warning", file=name)
         self.restored_with = str(ports.restorer.version_for(self.server))
         self.started_with = str(ports.host.version_for(self.server))
-        size = self.snapshot.manifest.database.size_bytes
+        size = self.snapshot.summary.database_bytes
         needed = room_needed_bytes(size if self.moment is None else room_for(self.moment.moment))
         with ports.directories.open(expected_bytes=needed) as directory:
             try:
@@ -168,7 +168,7 @@ class _Drill:
                 status = self._verify(plain)  # 2
                 self.expects = find_expectations(
                     plain,
-                    cluster=self.snapshot.manifest.cluster,
+                    cluster=self.snapshot.summary.cluster,
                     login=ports.login,
                     context=ports.context,
                     known=self.snapshot.expects,
@@ -335,7 +335,7 @@ class _Drill:
             restored_with=self.restored_with,
             started_with=self.started_with,
             keys_compared=self.keys_compared,
-        ).but(moment=self.drilled_moment)
+        ).replace(moment=self.drilled_moment)
         proof = Proof(
             level=ProofLevel.RESTORABLE,
             result=verdict(self.checks),
@@ -350,7 +350,7 @@ class _Drill:
             expects=self.expects if self.expects != self.snapshot.manifest.expects else None,
         )
         return DrillOutcome(
-            snapshot=replace(self.snapshot, proofs=(*self.snapshot.proofs, proof)),
+            snapshot=self.snapshot.with_records(proofs=(*self.snapshot.proofs, proof)),
             proof=proof,
             record=drill,
             checks=tuple(self.checks),
@@ -409,5 +409,5 @@ def _compare_with_next(asked: MomentToDrill, built: BuiltMoment, plain: Path, po
 def _as_snapshot(snapshot: Snapshot, revision: int, at: datetime) -> Snapshot:
     """Return the snapshot as if it had been taken at a revision behind it: changes are put behind that then."""
     manifest = snapshot.manifest
-    database = manifest.database.but(revision=revision)
-    return replace(snapshot, manifest=manifest.but(database=database, taken_at=at))
+    database = manifest.database.replace(revision=revision)
+    return snapshot.with_records(manifest=manifest.replace(database=database, taken_at=at))

@@ -188,7 +188,7 @@ class FolderReader:
             )
         manifest = read.record
         proofs = self._deciding_proofs(folder, manifest, attested) if self.with_proofs else _Proofs()
-        snapshot = Snapshot(
+        snapshot = Snapshot.of(
             manifest,
             tuple(sorted(proofs.read, key=lambda p: p.at)),
             self._pin(folder),
@@ -256,7 +256,7 @@ class FolderReader:
                     proofs.unreadable.append(UnreadableEntry(place, error.code, error.message))
                     continue
                 if at != name.at:
-                    proof = proof.but(at=at)
+                    proof = proof.replace(at=at)
                 proofs.read.append(proof)
                 if not is_signed:
                     proofs.unsigned.append(proof)
@@ -278,7 +278,7 @@ class FolderReader:
         vouching = read.vouching if attested is None else attested.vouching_of(read)
         if vouching.is_enough:
             return proof, not proof.passed or proof.is_about(manifest)
-        return proof.but(expects=None), False  # its word on the surroundings is not taken
+        return proof.replace(expects=None), False  # its word on the surroundings is not taken
 
     def _pin(self, folder: SnapshotFolder) -> Pin | None:
         if (stored := folder.find(PIN_NAME)) is None:
@@ -293,9 +293,9 @@ class FolderReader:
         if pin.fall is None:
             return pin
         if not read.vouching.is_enough:  # it keeps the snapshot, and raises no alarm
-            return pin.but(fall=None)
+            return pin.replace(fall=None)
         at = self._believed(pin.fall.at, stored)
-        return pin if at == pin.fall.at else pin.but(fall=pin.fall.but(at=at))
+        return pin if at == pin.fall.at else pin.replace(fall=pin.fall.replace(at=at))
 
     def _url(self, stored: StoreEntry) -> str:
         return self.records.archive.store.url(stored.key)
@@ -307,6 +307,6 @@ def _known_proof(manifest: Manifest, name: ProofName) -> Proof | None:
     if copied is None:
         return None
     with suppress(ValueError):
-        proof = Proof.read(copied)
+        proof = Proof.model_validate(copied)
         return proof if proof.level is name.level else None
     return None

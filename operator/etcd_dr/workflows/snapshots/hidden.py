@@ -99,7 +99,9 @@ def _find_hidden(
 
 
 def _complete_folders(catalogue: Catalogue, folders: Iterable[SnapshotFolder]) -> set[str]:
-    with_companions = {snapshot.manifest.id for snapshot in catalogue.everything if snapshot.manifest.companions}
+    with_companions = {
+        snapshot.summary.id for snapshot in catalogue.everything if snapshot.summary.companions_bytes is not None
+    }
     complete = set()
     for folder in folders:
         lacks_companions = folder.name in with_companions and folder.find(COMPANIONS_NAME) is None
@@ -149,7 +151,7 @@ def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalogue: Catalo
         return ReadRecord(archive, RemovedSnapshot, key, body).vouching.standing is Standing.SIGNED
 
     reader = ParallelReader(archive.store)
-    newest_id = catalogue.newest.manifest.id if catalogue.newest is not None else ""
+    newest_id = catalogue.newest.summary.id if catalogue.newest is not None else ""
     vanished = {snapshot.snapshot_id for snapshot in catalogue.vanished}
     doubtful = sorted(name for name in removed - archive.cache.removed if name > newest_id or name in vanished)
     for name, has_signature in zip(doubtful, reader.each(is_signed, doubtful), strict=True):

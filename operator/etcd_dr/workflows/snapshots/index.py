@@ -25,8 +25,7 @@ from etcd_dr.domain.layout import DATA_NAME, PIN_NAME
 from etcd_dr.domain.records import Record, canonical_json
 from etcd_dr.domain.signatures import NOT_ASKED, Vouching
 from etcd_dr.domain.snapshots.index import BLOCK_ENTRIES, CatalogueIndex, IndexBlock, IndexEntry, IndexHead
-from etcd_dr.domain.snapshots.proof import Proof
-from etcd_dr.domain.snapshots.snapshot import DataPresence
+from etcd_dr.domain.snapshots.snapshot import DataPresence, SnapshotRecords
 from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive, ReadRecord, RecordCache, RecordReader
@@ -60,9 +59,9 @@ def from_index(archive: Archive, folders: Sequence[SnapshotFolder], *, now: date
         block, row = place
         if not is_asked:
             return FolderEntry(block.snapshot(row, NOT_ASKED))
-        said = block.entries
-        found = vouching(said["signed_by"][row], said["keys"][row], is_later=said["is_later"][row])
-        return FolderEntry(block.snapshot(row, found), digest=said["digest"][row]) if found else None
+        said = block.entries[row]
+        found = vouching(said.signed_by, said.keys, is_later=said.is_later)
+        return FolderEntry(block.snapshot(row, found), digest=said.digest) if found else None
 
     return [*map(entry, older), *[None] * NEWEST_FROM_RECORDS]
 
@@ -222,7 +221,7 @@ class _SignerReader(RecordReader):
 
 def _entry(
     read: FolderEntry, folder: SnapshotFolder, records: _SignerReader, now: datetime
-) -> tuple[IndexEntry, Sequence[Proof]] | None:
+) -> tuple[IndexEntry, SnapshotRecords] | None:
     """Return what the index is to say of a snapshot; None: its records are needed."""
     snapshot = read.snapshot
     signers = records.signers.pop(folder.name, {})
@@ -230,7 +229,7 @@ def _entry(
         return None
     if read.unreadable or read.has_missing_proof or read.unsigned_proofs:
         return None
-    times = (snapshot.manifest.finished_at, *(name.at for name, _ in folder.proofs))
+    times = (snapshot.summary.finished_at, *(name.at for name, _ in folder.proofs))
     if snapshot.data is not DataPresence.PRESENT or any(is_ahead(at, now=now) for at in times):
         return None
     (signed_by, digest) = signers[read.manifest.key]
@@ -246,11 +245,10 @@ def _entry(
         return None
     entry = IndexEntry(
         listing=folder.digest,
-        manifest=snapshot.manifest,
-        proof_count=len(snapshot.proofs),
+        summary=snapshot.summary,
         digest=digest if signed_by else "",
         signed_by=signed_by,
         is_later=is_later,
         keys=tuple(sorted(keys - {""})),
     )
-    return entry, snapshot.proofs
+    return entry, snapshot.records.load()

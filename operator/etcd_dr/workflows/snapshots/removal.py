@@ -153,7 +153,7 @@ def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) 
                 ShellCommand(f"etcd-dr snapshot unpin --cluster {archive.cluster} {snapshot.id}"),
             ),
         )
-    compared = snapshot.manifest.changes
+    compared = snapshot.summary.changes
     if compared is not None and not compared.agrees:
         raise UsageError(
             "this snapshot marks part of the change log as invalid. If you delete the snapshot, a recovery could "

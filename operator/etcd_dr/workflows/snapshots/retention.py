@@ -139,7 +139,7 @@ def _check_for_losses(archive: Archive, catalogue: Catalogue, plan: RetentionPla
     for decision in plan.kept:
         if decision.id in counted and any(each.code is ReasonCode.NEWEST_PROVEN for each in decision.reasons):
             newest = decision.snapshot
-            expected = decision.snapshot.manifest.stored_size_bytes
+            expected = decision.snapshot.summary.stored_size_bytes
             found = archive.size_of(archive.layout.data(newest.id))
             if found is None:
                 raise _nothing_pruned(archive, newest, "the snapshot data is missing from the store")

@@ -19,8 +19,8 @@ import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import MANIFEST_NAME, PROOFS_FOLDER, SnapshotId
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.signatures import NOT_ASKED, Standing, Vouching
 from etcd_dr.domain.snapshots.catalogue import Attestation, Catalogue, RemovedSnapshot
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
@@ -75,7 +75,7 @@ def find_removed(archive: Archive, catalogue: Catalogue, *, by: str) -> tuple[Re
     """
     if archive.store.signatures.are_asked_for:
         return ()
-    there = {each.manifest.id for each in catalogue.snapshots} | {each.name for each in catalogue.unreadable}
+    there = {each.summary.id for each in catalogue.snapshots} | {each.name for each in catalogue.unreadable}
     named = {each.id for snapshot in catalogue.snapshots for each in snapshot.manifest.previous}
     named |= {each.id for each in unnamed_snapshots(archive)}
     found = (_unsigned_line(archive, gone, by=by) for gone in sorted(named - there))

@@ -104,7 +104,7 @@ class SlotArbiter:
         number, claim = self._newest_claim(slot)
         if claim is not None:
             longest = _MOST_LIVES * life.total_seconds()
-            claim = claim.but(life_seconds=min(claim.life_seconds, longest))
+            claim = claim.replace(life_seconds=min(claim.life_seconds, longest))
             key = self._claim_key(slot, number)
             watched = self._watched_seconds(f"{key} {claim.token}")
             if claim.holder == term.holder and claim.fencing == term.fencing:

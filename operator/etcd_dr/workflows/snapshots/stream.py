@@ -19,7 +19,7 @@ from datetime import datetime
 from pathlib import Path
 
 from etcd_dr import __version__
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck

@@ -456,7 +456,7 @@ class _Run:
         from etcd_dr.workflows.nodes.compare import describe_companions  # noqa: PLC0415 - loads all about nodes
 
         nodes = describe_companions(self.gathered.files, self.ports.context)
-        return (self.expects or Expectations()).but(nodes=nodes)
+        return (self.expects or Expectations()).replace(nodes=nodes)
 
     def _report(self, snapshot: Snapshot, member: str) -> None:
         """Emit the one canonical line of the run."""

@@ -13,7 +13,7 @@ a proof that is inconclusive.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -126,7 +126,7 @@ class _Verification:
         if record:
             refusal = record_proofs(self.ports.archive, self.snapshot.id, self.proofs)
         outcome = VerifyOutcome(
-            snapshot=replace(self.snapshot, proofs=(*self.snapshot.proofs, *self.proofs)),
+            snapshot=self.snapshot.with_records(proofs=(*self.snapshot.proofs, *self.proofs)),
             proofs=tuple(self.proofs),
             not_made=tuple(self.not_made),
             refusal=refusal,
@@ -183,7 +183,7 @@ class _Verification:
             plain, cluster=self.manifest.cluster, login=ports.login, context=ports.context, known=known
         )
         if found != self.manifest.expects:
-            self.proofs[-1] = self.proofs[-1].but(expects=found)
+            self.proofs[-1] = self.proofs[-1].replace(expects=found)
 
     def _read_back(self) -> StoredAnswer:
         manifest = self.manifest
@@ -274,4 +274,4 @@ def _contradictions(status: DatabaseStatus, manifest: Manifest, plain_bytes: int
 
 
 def _failed(proof: Proof, detail: str, findings: tuple[str, ...]) -> Proof:
-    return proof.but(result=ProofResult.FAILED, detail=detail, findings=(*findings, *proof.findings))
+    return proof.replace(result=ProofResult.FAILED, detail=detail, findings=(*findings, *proof.findings))

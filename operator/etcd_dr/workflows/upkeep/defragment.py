@@ -149,7 +149,7 @@ class Defragmenter:
         record = self._record()
         if (other := record.running(begun.begun_at)) is not None:
             return self._of_another(other)
-        self._write(record.but(under_way=begun))  # 3
+        self._write(record.replace(under_way=begun))  # 3
         try:
             seen, plan = self._look(own=begun)
             self.ports.context.raise_if_cancelled()
@@ -183,24 +183,24 @@ class Defragmenter:
         clock = self.ports.context.clock
         may_go_on = False
         since = clock.monotonic()
-        done = begun.but(before_bytes=member.db_size_bytes, in_use_bytes=member.db_in_use_bytes)
+        done = begun.replace(before_bytes=member.db_size_bytes, in_use_bytes=member.db_in_use_bytes)
         try:
             with closing(self.ports.administer(member.endpoint, member.member_id)) as admin:
                 admin.defragment(deadline=begun.seconds)
-            done = done.but(seconds=round(clock.monotonic() - since, 3))
+            done = done.replace(seconds=round(clock.monotonic() - since, 3))
             with connect_to_member(self.ports.connector, member.endpoint, member.member_id) as connection:
-                done = done.but(after_bytes=connection.status(deadline=_LIMITS.change_deadline).db_size_bytes)
+                done = done.replace(after_bytes=connection.status(deadline=_LIMITS.change_deadline).db_size_bytes)
         except EtcdError as error:
             if error.context.get("call") == "Defragment" and error.context.get("reason") in _ENDPOINT_REASONS:
                 self._withdraw(begun)  # the request was not sent
                 return _unreachable(member, error)
-            done = done.but(seconds=round(clock.monotonic() - since, 3), failure=error.message)
+            done = done.replace(seconds=round(clock.monotonic() - since, 3), failure=error.message)
             may_go_on = isinstance(error, MemberTimeout)
         self.done.append(done)
         record = self._record()
         others = [each for each in record.defragmented if each.member_id in listed and each.member_id != done.member_id]
-        still = begun.but(begun_at=clock.now()) if may_go_on else None
-        self._write(record.but(under_way=still, defragmented=(*others, done)))
+        still = begun.replace(begun_at=clock.now()) if may_go_on else None
+        self._write(record.replace(under_way=still, defragmented=(*others, done)))
         return done
 
     def _look(self, own: Defragmentation | None = None) -> tuple[ClusterRound, UpkeepPlan]:
@@ -252,7 +252,7 @@ class Defragmenter:
     def _withdraw(self, begun: Defragmentation) -> None:
         with suppress(StoreError):  # it runs out by itself
             if (record := self._record()).under_way == begun:
-                self._write(record.but(under_way=None))
+                self._write(record.replace(under_way=None))
 
     def _record(self) -> UpkeepRecord:
         return read_upkeep(self.ports.archive) if self.ports.archive is not None else UpkeepRecord()

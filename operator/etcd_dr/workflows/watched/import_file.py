@@ -37,9 +37,9 @@ from etcd_dr import __version__, boltdb
 from etcd_dr.domain.backup_names import EARLIEST
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.protobuf import Malformed, message_of
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.signatures import sign_it_elsewhere
 from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Catalogue
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
@@ -224,9 +224,9 @@ class FileImport:
             event,
             cluster=self.ports.archive.cluster,
             snapshot_id=str(snapshot.id),
-            revision=snapshot.manifest.database.revision,
-            bytes=snapshot.manifest.database.size_bytes,
-            platform=snapshot.manifest.source.platform,
+            revision=snapshot.summary.revision,
+            bytes=snapshot.summary.database_bytes,
+            platform=snapshot.summary.platform,
         )
         return ImportOutcome(snapshot, event == self.event, self.plain.layers, tuple(self.warnings))
 
@@ -263,7 +263,7 @@ class FileImport:
                 context={"findings": len(proof.findings)},
             )
         if self.digests.appended:
-            proof = proof.but(detail=f"{proof.detail}, checksum appended during the import")
+            proof = proof.replace(detail=f"{proof.detail}, checksum appended during the import")
         return proof, status
 
     @property

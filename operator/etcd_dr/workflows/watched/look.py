@@ -29,8 +29,8 @@ from pathlib import Path
 
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.snapshots.catalogue import Catalogue, expired
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
@@ -389,7 +389,7 @@ class _Round:
 
     def _server_token(self, catalogue: Catalogue) -> ServerToken | None:
         newest = catalogue.newest_proven
-        names = newest.manifest.labels.get(BOOTSTRAP_LABEL, "") if newest is not None else ""
+        names = newest.summary.labels.get(BOOTSTRAP_LABEL, "") if newest is not None else ""
         return ServerToken.judge(tuple(names.split(",")), self.order.server_token) if names else None
 
     def _forget(self, gone: Iterable[Snapshot]) -> None:
@@ -398,7 +398,7 @@ class _Round:
         ports = self.ports
         cluster = self.ports.archive.cluster
         for snapshot in gone:
-            file = snapshot.manifest.watched.name if snapshot.manifest.watched is not None else ""
+            file = snapshot.summary.watched.name if snapshot.summary.watched is not None else ""
             reason = f"the backup tool removed the file {file}".rstrip()
             line = line_of(snapshot, at=ports.context.clock.now(), by=self.order.taken_by, reason=reason)
             try:
@@ -496,11 +496,11 @@ class _Recording(FileImport):
     ) -> Manifest:
         made = FileImport.describe(self, snapshot_id, time, status, copy, seconds=seconds)
         usage = stored_usage(status, stages=None, names_in_clear=self.ports.limits.names_in_clear)
-        return made.but(watched=self.watched.found.record(self.watched.files.url), usage=usage)
+        return made.replace(watched=self.watched.found.record(self.watched.files.url), usage=usage)
 
 
 def _good_names(catalogue: Catalogue) -> Iterator[str]:
-    return (each.manifest.watched.name for each in catalogue.snapshots if each.manifest.watched is not None)
+    return (each.summary.watched.name for each in catalogue.snapshots if each.summary.watched is not None)
 
 
 def _newest(moments: Iterable[datetime | None]) -> datetime | None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.journal import DirectoryWorkPlaces
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.errors import Busy, FileUnreadable, UsageError
 from etcd_dr.ports.machine import WorkPlace, whole_file
 

@@ -6,7 +6,6 @@ A row has what is judged, and the fields of the result that it is about.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 
@@ -83,8 +82,8 @@ PHASES = {"fetching": 40.0, "verifying": 10.0, "restoring": 30.0, "starting": 20
 
 def sized(day: int, *, records: int = 1000, size_bytes: int = 1_000_000) -> Snapshot:
     plain = snapshot(f"2026-08-{day} 03:00")
-    database = plain.manifest.database.but(all_records=records, size_bytes=size_bytes)
-    return replace(plain, manifest=plain.manifest.but(database=database))
+    database = plain.manifest.database.replace(all_records=records, size_bytes=size_bytes)
+    return plain.with_records(manifest=plain.manifest.replace(database=database))
 
 
 def drilled(day: int, phases: dict[str, float] = PHASES, result: ProofResult = ProofResult.PASSED) -> Snapshot:

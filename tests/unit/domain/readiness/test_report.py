@@ -59,7 +59,7 @@ def line_of(gone: Snapshot, vouching: Vouching = OPERATOR, **facts: object) -> R
         "database_bytes": 1,
         "proofs": [PastProof(level=proof.level, result=proof.result, at=proof.at) for proof in gone.proofs],
     }
-    return RemovalLine(RemovedSnapshot.read(said | facts), vouching)
+    return RemovalLine(RemovedSnapshot.model_validate(said | facts), vouching)
 
 
 def lines(vouching: Vouching = OPERATOR, **facts: object) -> tuple[RemovalLine, ...]:
@@ -68,10 +68,10 @@ def lines(vouching: Vouching = OPERATOR, **facts: object) -> tuple[RemovalLine, 
 
 
 HOLED, LOST, REST = DAILY[:10] + DAILY[15:], DAILY[10], DAILY[:10] + DAILY[11:]
-DRILL = drilled(DAILY[9], seconds=60).proofs[-1].but(at=moment("2026-11-20"))
+DRILL = drilled(DAILY[9], seconds=60).proofs[-1].replace(at=moment("2026-11-20"))
 UNSIGNED_ONES = report(catalogue=Catalogue("prod", (), unsigned=tuple(replace(s, vouching=UNSIGNED) for s in DAILY)))
 VANISHED = replace(catalogue_of(*REST), vanished=(VanishedSnapshot(str(LOST.id), "newest.json"),))
-IMPORTED = [Snapshot(each.manifest.but(finished_at=moment("2026-12-03")), each.proofs) for each in DAILY[1:]]
+IMPORTED = [Snapshot.of(each.manifest.replace(finished_at=moment("2026-12-03")), each.proofs) for each in DAILY[1:]]
 UNDRILLED = "Backups were taken and verified, but none was restored in a drill"
 DOUBTED = {"gaps": 0, "taken": 25, "unsigned": 5, "unknown": 1}
 REPORTS = {
@@ -147,7 +147,7 @@ def test_changes_that_were_recorded_count_when_neither_log_nor_snapshots_are_kep
     """Each snapshot was compared with the log that led to it, and the line of a removed one says so."""
     days = [compared(each, before) for before, each in pairwise(DAILY)]
     lines = [line_of(each, revision=int(each.taken_at.timestamp())) for each in days[:20]]
-    said = [replace(line, removed=line.removed.but(recorded_after=line.removed.revision - 86400)) for line in lines]
+    said = [replace(line, removed=line.removed.replace(recorded_after=line.removed.revision - 86400)) for line in lines]
     terms = ReportTerms(objectives=Objectives(rpo=timedelta(minutes=1)), policy=RetentionPolicy(keep_last=1))
     facts = MonthFacts(
         month=NOVEMBER,

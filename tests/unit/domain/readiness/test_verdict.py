@@ -13,6 +13,7 @@ import pytest
 
 from etcd_dr.config import parse_config
 from etcd_dr.config.layers import resolve_all
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.documents import judgement_document
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import K3S, Server
@@ -26,7 +27,6 @@ from etcd_dr.domain.readiness.verdict import (
     Weight,
     judge_readiness,
 )
-from etcd_dr.domain.records import Digest
 from etcd_dr.domain.snapshots.keys import KeysAtHand
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
@@ -74,7 +74,7 @@ def plain(
     """A snapshot with its companions, encrypted for `keys`, that nobody compared, opened or drilled."""
     age = (StageFacts(name="zstd"), StageFacts(name="age", parameters={"recipients": tuple(sorted(keys))}))
     one = snapshot(f"2026-08-20 {at}", stages=age if keys else (), state=state)
-    return replace(one, manifest=one.manifest.but(**{"companions": kept()} | manifest))
+    return one.with_records(manifest=one.manifest.replace(**{"companions": kept()} | manifest))
 
 
 def sound(at: str = "03:00", **how: object) -> Snapshot:
@@ -83,7 +83,7 @@ def sound(at: str = "03:00", **how: object) -> Snapshot:
 
 
 def with_keys(at: str, live_keys: int, reason: str = "on-demand") -> Snapshot:
-    database = plain(at).manifest.database.but(live_keys=live_keys)
+    database = plain(at).manifest.database.replace(live_keys=live_keys)
     return sound(at, reason=reason, database=database, expects=Expectations(events=0))
 
 
@@ -261,7 +261,7 @@ def test_summary_is_the_weightiest_reason_and_what_was_read_last_is_told() -> No
 
 def test_estimate_is_what_a_drill_measured_and_what_the_nodes_add() -> None:
     """Without a drill, typical rates are taken and named. Data directories are built and placed two at a time."""
-    large = {"database": plain().manifest.database.but(size_bytes=1_000_000_000)}
+    large = {"database": plain().manifest.database.replace(size_bytes=1_000_000_000)}
     members = tuple(TopologyMember(id=str(n), name=f"m{n}", peer_urls=(), client_urls=()) for n in range(3))
     each = (sound(), plain(), sound(**large), sound(**large, topology=members))
 

@@ -23,10 +23,12 @@ def test_starting_takes_longer_with_more_keys_and_with_a_kubelet() -> None:
 
 def test_own_snapshots_replace_the_default_unless_they_are_small() -> None:
     small = snapshot("2026-08-20 03:00", plain=b"x" * 1000)
-    large = small.manifest.but(database=small.manifest.database.but(size_bytes=30_000_000), duration_seconds=2.0)
+    large = small.manifest.replace(
+        database=small.manifest.database.replace(size_bytes=30_000_000), duration_seconds=2.0
+    )
 
     assert Rates.observed([small]) == Rates()
-    assert Rates.observed([type(small)(large)]).snapshot_bytes_per_second == 15_000_000
+    assert Rates.observed([small.with_records(manifest=large)]).snapshot_bytes_per_second == 15_000_000
 
 
 def test_duration_for_people_is_never_less_than_it_is() -> None:

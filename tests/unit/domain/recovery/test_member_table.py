@@ -87,7 +87,7 @@ def test_newest_manifest_names_the_members_when_nobody_answers() -> None:
         TopologyMember(id=id_text(m.id), name=m.name, peer_urls=m.peer_urls, client_urls=m.client_urls)
         for m in (row("m1"), row("m2"))
     )
-    stored = catalogue_of(Snapshot(snapshot("2026-08-20 02:00").manifest.but(topology=told)))
+    stored = catalogue_of(Snapshot.of(snapshot("2026-08-20 02:00").manifest.replace(topology=told)))
 
     found = table(NOBODY, look("m1", name="m1"), look("m3", name="m3", member=0x99), catalogue=Answer(stored))
 

@@ -22,8 +22,8 @@ def chosen(catalogue: Catalogue) -> Any:
 
 
 def with_keys(one: Snapshot, live_keys: int) -> Snapshot:
-    database = one.manifest.database.but(live_keys=live_keys)
-    return replace(one, manifest=one.manifest.but(database=database))
+    database = one.manifest.database.replace(live_keys=live_keys)
+    return one.with_records(manifest=one.manifest.replace(database=database))
 
 
 GOOD = replace(with_keys(snapshot("2026-08-20 02:00"), 2000), pin=Pin(at=AT, by=PINNED_BY, reason="", fall=FALL))

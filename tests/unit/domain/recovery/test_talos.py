@@ -38,8 +38,8 @@ FULL = DataState(
 )
 STAMP = PlanOrigin("R", "etcd-dr-token", MORNING, "a@b", "0")
 _TAKEN = snapshot(MORNING - timedelta(hours=1), cluster_id=None)
-_BY_TALOS = _TAKEN.manifest.source.but(kind="talos")
-STORED = catalogue_of(replace(_TAKEN, manifest=_TAKEN.manifest.but(source=_BY_TALOS)))
+_BY_TALOS = _TAKEN.manifest.source.replace(kind="talos")
+STORED = catalogue_of(_TAKEN.with_records(manifest=_TAKEN.manifest.replace(source=_BY_TALOS)))
 UNSEEN = NodeLook("10.0.0.3", "talos 10.0.0.3", Answer.failed(Failure("etcd.unreachable", "no route")))
 LITTLE, BOTH = 1 << 20, ("EPHEMERAL", "ETCD")
 ROOM = ["talos-compact", *["talos-defragment"] * 3, "talos-disarm"]

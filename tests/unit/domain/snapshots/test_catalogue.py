@@ -75,7 +75,7 @@ PROOFS = {
 @rows("first, second, when, counts", PROOFS)
 def test_proof_that_counts_in_whichever_order_they_are_listed(first: str, second: str, when: str, counts: str) -> None:
     [one] = snapshot(at("20"), state="stored").proofs
-    proofs = (one.but(result=ProofResult(first)), one.but(result=ProofResult(second), at=at(when)))
+    proofs = (one.replace(result=ProofResult(first)), one.replace(result=ProofResult(second), at=at(when)))
 
     assert {newest_by_level(each)[ProofLevel.STORED].result for each in (proofs, proofs[::-1])} == {counts}
 
@@ -170,9 +170,9 @@ def test_highest_revision_of_each_cluster_outlives_newer_snapshots_until_a_perso
     facts = facts_of(store)
     nameless = replace(facts, catalogue=catalogue_of(*facts.catalogue.snapshots, snapshot(at("20"), cluster_id=None)))
 
-    assert nameless.highest == {"9e2fa4cf38d7116f": before.manifest, "beef": other.manifest}
+    assert nameless.highest == {"9e2fa4cf38d7116f": before.summary, "beef": other.summary}
     assert facts_of("16,revision=900,pinned 17,revision=100 19,revision=120,pinned").highest == {
-        "9e2fa4cf38d7116f": meant.manifest
+        "9e2fa4cf38d7116f": meant.summary
     }
 
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import re
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from etcd_dr.domain.records import Digest
+from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.judgement import changes_in
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
@@ -42,8 +41,8 @@ def taken(number: int, *, companions: object = None, topology: tuple[object, ...
     """Return one of snapshots that are two hours apart. `more` are words of `snapshot`, or facts of its database."""
     words = {name: more.pop(name) for name in ("stages", "cluster_id") if name in more}
     one = snapshot(more.pop("at", MORNING + timedelta(hours=2 * number)), **words)
-    facts = {"companions": companions, "topology": topology, "database": one.manifest.database.but(**more)}
-    return replace(one, manifest=one.manifest.but(**facts))
+    facts = {"companions": companions, "topology": topology, "database": one.manifest.database.replace(**more)}
+    return one.with_records(manifest=one.manifest.replace(**facts))
 
 
 ALL, ONE, LOGIN, ENCRYPTED = files(*PKI), files(PKI[0]), {"auth_enabled": True}, {"stages": AGE}

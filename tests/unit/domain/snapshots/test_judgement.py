@@ -87,7 +87,7 @@ def test_kit_from_before_signatures_is_told_that_it_believes_everybody() -> None
 
 def test_cluster_with_external_backups_is_not_told_to_take_a_snapshot() -> None:
     damaged = judge_newest(replace(SECOND, data=DataPresence.MISSING), FIRST)
-    unverified = judge_newest(replace(SECOND, proofs=()), FIRST)
+    unverified = judge_newest(SECOND.with_records(proofs=()), FIRST)
 
     assert "etcd-dr snapshot save" in hint_commands(damaged.where_watched(is_watched=False).next_step)
     assert hint_commands(damaged.where_watched(is_watched=True).next_step) == ["etcd-dr watch"]

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.nodes.surroundings import Expectations
-from etcd_dr.domain.records import as_json, canonical_json, parse_record
+from etcd_dr.domain.records import canonical_json, parse_record
 from etcd_dr.domain.snapshots.pin import KeyFall, Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import (
@@ -53,7 +53,7 @@ def remembered(*readings: KeyReading) -> tuple[KeyReading, ...]:
 
 def of_keys(time: str, live_keys: int, *, day: int = 20, events: int | None = 0, **more: Any) -> Snapshot:
     plain = snapshot(f"2026-08-{day} {time}", keys=live_keys + (events or 0), **{"revision": 900} | more)
-    return replace(plain, manifest=plain.manifest.but(expects=Expectations(events=events)))
+    return plain.with_records(manifest=plain.manifest.replace(expects=Expectations(events=events)))
 
 
 def fall(at: str = "12:01") -> KeyFall:
@@ -177,7 +177,7 @@ def test_pin_tells_the_numbers_and_keeps_what_a_person_said() -> None:
 
 
 def test_pin_is_read_as_it_was_written_also_by_a_version_that_knew_no_namespaces() -> None:
-    named = Pin(at=NOON, by="etcd-dr tripwire", fall=fall().but(namespaces=("shop", "cart")))
+    named = Pin(at=NOON, by="etcd-dr tripwire", fall=fall().replace(namespaces=("shop", "cart")))
     earlier = (
         b'{"at":"2026-08-20T12:01:05Z","by":"etcd-dr tripwire","fall":{"at":"2026-08-20T12:01:00Z",'
         b'"before_at":"2026-08-20T12:00:00Z","keys_after":500,"keys_before":2000},"reason":"mass deletion","version":1}'
@@ -199,14 +199,14 @@ def test_pin_is_read_as_it_was_written_also_by_a_version_that_knew_no_namespaces
 )
 def test_what_can_be_no_namespace_is_passed_over(stored: object, read: tuple[str, ...]) -> None:
     """A name from the bucket ends up in a command; and a strange one must not hide that keys vanished."""
-    document = as_json(fall()) | {"namespaces": stored}
+    document = fall().model_dump(mode="json") | {"namespaces": stored}
 
-    assert KeyFall.read(document).namespaces == read
+    assert KeyFall.model_validate(document).namespaces == read
 
 
 def test_undo_is_a_command_for_each_namespace_and_a_list_where_none_is_known() -> None:
     """It can be pasted as it stands."""
-    one, two = (fall().but(namespaces=names) for names in (("shop",), ("shop", "cart")))
+    one, two = (fall().replace(namespaces=names) for names in (("shop",), ("shop", "cart")))
 
     assert hint_commands(undo_step(one)) == ["etcd-dr objects restore -n shop --before-deletion --dry-run"]
     assert undo_step(two).endswith("--dry-run\nRepeat the command for cart.")

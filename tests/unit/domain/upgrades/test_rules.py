@@ -255,8 +255,8 @@ def stored(*wrong: tuple[int, str], source: dict[str, str] | None = None, **fact
     """Return the manifest of a snapshot of m1 from an hour ago; `wrong` are ids with what these members are really."""
     one = snapshot(MORNING - HOUR, cluster_id=id_text(CLUSTER_ID)).manifest
     entries = tuple(MisrecordedEntry(id=id_text(each), name="", is_really=kind) for each, kind in wrong)
-    taken_of = one.source.but(**{"member_id": id_text(member_id("m1")), "member_name": "m1", **(source or {})})
-    return one.but(source=taken_of, database=one.database.but(**{"misrecorded": entries, **facts}))
+    taken_of = one.source.replace(**{"member_id": id_text(member_id("m1")), "member_name": "m1", **(source or {})})
+    return one.replace(source=taken_of, database=one.database.replace(**{"misrecorded": entries, **facts}))
 
 
 SOUND, READ, OUTSIDE = healthy(), tuple(map(read, NAMES)), tuple(map(from_outside, NAMES))

@@ -150,8 +150,8 @@ def test_removed_members_are_never_to_be_removed_again() -> None:
 
 def taken(hour: int, version: str | None = "3.5.30", labels: dict[str, str] | None = None, **how: Any) -> Snapshot:
     made = snapshot(f"2026-08-20 {hour:02}:00", **{"pinned": True, **how})
-    source = made.manifest.source.but(etcd_version=version)
-    return Snapshot(made.manifest.but(source=source, labels=labels or {}), made.proofs, made.pin)
+    source = made.manifest.source.replace(etcd_version=version)
+    return Snapshot.of(made.manifest.replace(source=source, labels=labels or {}), made.proofs, made.pin)
 
 
 def test_newest_snapshot_of_the_minor_that_ran_before_leads_back() -> None:

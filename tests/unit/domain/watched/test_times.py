@@ -106,7 +106,7 @@ def member(member_id: str = "1", name: str = "m1", url: str = "https://10.0.0.1:
 
 def having(*topology: TopologyMember) -> Snapshot:
     plain = snapshot("2026-08-19")
-    return Snapshot(plain.manifest.but(topology=topology))
+    return Snapshot.of(plain.manifest.replace(topology=topology))
 
 
 def test_one_shared_mark_is_enough_to_belong() -> None:
@@ -200,7 +200,7 @@ def watched(name: str, *, hours_ago: int, member: str = "srv-1") -> Snapshot:
     found = snapshot(NOW - hours_ago * HOUR)
     file = WatchedFile(store="s3://theirs/", name=name, size_bytes=9, modified_at=found.taken_at)
     own = TopologyMember(id=f"{ord(member[0]):016x}", name=member, peer_urls=(f"https://{member}:1",), client_urls=())
-    return Snapshot(found.manifest.but(watched=file, topology=(own,)), found.proofs)
+    return Snapshot.of(found.manifest.replace(watched=file, topology=(own,)), found.proofs)
 
 
 @pytest.mark.parametrize(

@@ -55,7 +55,11 @@ class SlotWorld(World):
 
     def plant_claim(self, number: int, life_seconds: float | None) -> None:
         said = {"cluster": "prod", "slot": MORNING, "holder": "x", "claimed_at": MORNING, "token": "0"}
-        body = b"{}" if life_seconds is None else canonical_json(SlotClaim(life_seconds=life_seconds, **said))
+        body = (
+            b"{}"
+            if life_seconds is None
+            else canonical_json(SlotClaim.model_construct(life_seconds=life_seconds, **said))
+        )
         self.store.plant(f"{self.layout.claims_of(MORNING)}{number:06}.json", body)
 
     def trust_only_owner(self, directory: Path) -> None:

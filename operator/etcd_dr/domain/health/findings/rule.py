@@ -151,7 +151,7 @@ class PodsSeen:
     def revision_stored_before(self, moment: datetime) -> int | None:
         """Return the revision of the last snapshot that was taken before; None where there is none."""
         stored = self.snapshots.catalogue.snapshots if self.snapshots else ()
-        return next((s.manifest.database.revision for s in reversed(stored) if s.taken_at < moment), None)
+        return next((s.summary.revision for s in reversed(stored) if s.taken_at < moment), None)
 
 
 def rules_on(

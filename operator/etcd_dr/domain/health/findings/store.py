@@ -200,7 +200,7 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
 def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     judged = judge_clock(facts.catalogue, now=now)
     if judged is not None:
-        keys = "store snapshot_id=catalogue.newest_proven.id said_at=catalogue.newest_proven.manifest.taken_at"
+        keys = "store snapshot_id=catalogue.newest_proven.id said_at=catalogue.newest_proven.summary.taken_at"
         evidence = chosen_document(facts, keys)
         yield Found.of(judged, evidence=evidence | {"now": exact_time_document(now)})
 
@@ -350,13 +350,13 @@ def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
     good = facts.good
     begun = facts.catalogue.new_beginning
     began_anew = lacks_its_data(good, begun, cluster_id=cluster_id, revision=at, entries=entries)
-    stored = good.manifest if began_anew and good else facts.highest.get(id_text(cluster_id))
+    stored = good.summary if began_anew and good else facts.highest.get(id_text(cluster_id))
     if stored is None:
         return
-    before = stored.database.revision
+    before = stored.revision
     age = time_since(stored.taken_at, now=seen.now)
     # What was saved meanwhile is ahead of what members said. No lag is half of all that was ever written.
-    may_lag = at <= before <= 2 * at and stored.source.cluster_id == id_text(cluster_id)
+    may_lag = at <= before <= 2 * at and stored.cluster_id == id_text(cluster_id)
     if may_lag and age is not None and age < _SETTLED:
         return
     if began_anew or at < before:

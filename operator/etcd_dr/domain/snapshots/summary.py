@@ -1,0 +1,126 @@
+"""The values that are read from every snapshot of a catalog.
+
+A catalog can have 10,000 snapshots, and parsing all of their manifests takes seconds. The index therefore stores a
+summary of each snapshot. Code that loops over a catalog should read `Snapshot.summary` instead of `Snapshot.manifest`.
+If such a loop needs another value, add it here. Existing indexes are then rebuilt automatically.
+
+The types are named tuples because those use little memory and are stored as compact JSON arrays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pydantic import AwareDatetime
+
+from etcd_dr.domain.snapshots.manifest import (
+    SAFETY_LABEL,
+    ComparedChanges,
+    EarlierSnapshot,
+    Manifest,
+    TopologyMember,
+    WatchedFile,
+    recipients_of,
+)
+from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+
+
+class VerificationSummary(NamedTuple):
+    """A verification result without its details."""
+
+    level: ProofLevel
+    result: ProofResult
+    at: AwareDatetime
+    origin: ProofOrigin
+
+    @property
+    def passed(self) -> bool:
+        return self.result is ProofResult.PASSED
+
+
+class SnapshotSummary(NamedTuple):
+    """Selected values from a snapshot's manifest and verification results. `Manifest` documents their meaning."""
+
+    id: str
+    cluster: str
+    taken_at: AwareDatetime
+    finished_at: AwareDatetime
+    reason: str
+    labels: dict[str, str]
+    tool_version: str
+    source_kind: str
+    cluster_id: str | None
+    member_name: str | None
+    etcd_version: str | None
+    platform: str
+    revision: int
+    compact_revision: int
+    consistent_index: int | None
+    live_keys: int
+    event_keys: int | None
+    """The number of keys that are Kubernetes Events, or None if they were not counted."""
+    all_records: int
+    database_bytes: int
+    stored_size_bytes: int
+    companions_bytes: int | None
+    """The stored size of the companion files, or None if the snapshot has no companion files."""
+    is_encrypted: bool
+    recipients: tuple[str, ...]
+    companions_recipients: tuple[str, ...]
+    is_confirmed: bool
+    previous: tuple[EarlierSnapshot, ...] | None
+    """The manifest's links to earlier snapshots, or None if its release did not record such links."""
+    changes: ComparedChanges | None
+    watched: WatchedFile | None
+    external_topology: tuple[TopologyMember, ...]
+    """The members in an external backup, which identify its cluster. Empty for all other snapshots."""
+    verifications: tuple[VerificationSummary, ...]
+
+    @classmethod
+    def of(cls, manifest: Manifest, proofs: Sequence[Proof]) -> SnapshotSummary:
+        database = manifest.database
+        companions = manifest.companions
+        return cls(
+            id=manifest.id,
+            cluster=manifest.cluster,
+            taken_at=manifest.taken_at,
+            finished_at=manifest.finished_at,
+            reason=manifest.reason,
+            labels=dict(manifest.labels),
+            tool_version=manifest.tool_version,
+            source_kind=manifest.source.kind,
+            cluster_id=manifest.source.cluster_id,
+            member_name=manifest.source.member_name,
+            etcd_version=manifest.source.etcd_version,
+            platform=manifest.source.platform,
+            revision=database.revision,
+            compact_revision=database.compact_revision,
+            consistent_index=database.consistent_index,
+            live_keys=database.live_keys,
+            event_keys=manifest.expects.events if manifest.expects else None,
+            all_records=database.all_records,
+            database_bytes=database.size_bytes,
+            stored_size_bytes=manifest.stored_size_bytes,
+            companions_bytes=companions.stored_size_bytes if companions else None,
+            is_encrypted=manifest.is_encrypted,
+            recipients=tuple(sorted(recipients_of(manifest.stages))),
+            companions_recipients=tuple(sorted(recipients_of(companions.stages))) if companions else (),
+            is_confirmed=manifest.is_confirmed,
+            previous=manifest.previous if "previous" in manifest.model_fields_set else None,
+            changes=manifest.changes,
+            watched=manifest.watched,
+            external_topology=manifest.topology if manifest.watched else (),
+            verifications=tuple(
+                VerificationSummary(proof.level, proof.result, proof.at, proof.made_from) for proof in proofs
+            ),
+        )
+
+    @property
+    def is_imported(self) -> bool:
+        """Whether a user imported the file. An external backup that is only monitored does not count."""
+        return self.source_kind == "import" and self.watched is None
+
+    @property
+    def is_safety_snapshot(self) -> bool:
+        return SAFETY_LABEL in self.labels
