@@ -22,8 +22,7 @@ _NOT_OURS = "If another program writes to this prefix, configure a separate pref
 class StoredRecord(BaseModel):
     """An immutable JSON record in a store. Its field names are part of the stored format and must not change."""
 
-    # A command uses only a few record types, so each schema is built on first use.
-    model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
+    model_config = ConfigDict(frozen=True, extra="ignore")
 
     def replace(self, **changes: Any) -> Self:
         """Return a copy with the given fields changed. Raises TypeError if a field does not exist."""

@@ -20,7 +20,7 @@ from functools import cache, cached_property, lru_cache
 from inspect import get_annotations
 from typing import Any, Literal, NamedTuple, get_args, get_type_hints
 
-from pydantic import AwareDatetime, ConfigDict, NonNegativeInt, TypeAdapter
+from pydantic import AwareDatetime, NonNegativeInt, TypeAdapter
 
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.records import StoredRecord
@@ -50,7 +50,7 @@ class IndexEntry(NamedTuple):
     """The public keys that signed any of the snapshot's records."""
 
 
-_ENTRIES = TypeAdapter(list[IndexEntry], config=ConfigDict(defer_build=True))
+_ENTRIES = TypeAdapter(list[IndexEntry])
 
 
 class BlockSizes(StoredRecord):

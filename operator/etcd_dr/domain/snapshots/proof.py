@@ -81,6 +81,29 @@ class HashKvWitness(StoredRecord):
     file_hash: int
 
 
+class DrillRecord(StoredRecord):
+    """What a `restorable` proof keeps of its drill. Times are seconds; `phases` are in the order they were run."""
+
+    phases: Mapping[str, float]
+    rto_seconds: float | None = None
+    """The measured recovery time, or None if the drill did not run every phase."""
+    objective_seconds: float | None = None
+    restored_with: str = ""
+    """The version of the tool that restored the snapshot."""
+    started_with: str = ""
+    """The version of etcd that was started."""
+    keys_compared: int = 0
+    moment: DrilledMoment | None = None
+    """The point in time after the snapshot that the drill also restored."""
+
+    @property
+    def meets_objective(self) -> bool | None:
+        """Whether the RTO is within the objective; None where either is not known."""
+        if self.rto_seconds is None or self.objective_seconds is None:
+            return None
+        return self.rto_seconds <= self.objective_seconds
+
+
 class Proof(StoredRecord):
     """The result of one verification."""
 
@@ -189,29 +212,6 @@ class DrilledMoment(StoredRecord):
     detail: str
     compared_with: str | None = None
     """The next snapshot. Replaying the change log must produce its HashKV result."""
-
-
-class DrillRecord(StoredRecord):
-    """What a `restorable` proof keeps of its drill. Times are seconds; `phases` are in the order they were run."""
-
-    phases: Mapping[str, float]
-    rto_seconds: float | None = None
-    """The measured recovery time, or None if the drill did not run every phase."""
-    objective_seconds: float | None = None
-    restored_with: str = ""
-    """The version of the tool that restored the snapshot."""
-    started_with: str = ""
-    """The version of etcd that was started."""
-    keys_compared: int = 0
-    moment: DrilledMoment | None = None
-    """The point in time after the snapshot that the drill also restored."""
-
-    @property
-    def meets_objective(self) -> bool | None:
-        """Whether the RTO is within the objective; None where either is not known."""
-        if self.rto_seconds is None or self.objective_seconds is None:
-            return None
-        return self.rto_seconds <= self.objective_seconds
 
 
 @dataclass(frozen=True, slots=True)
