@@ -1,10 +1,7 @@
-"""Whose keys are at hand, by the public halves of identity files, and whose will be needed: for what
-is said before anything is opened.
+"""Determine which encryption keys are available, without decrypting anything.
 
-- Nothing is refused here. A file that does not tell its public half (it has a passphrase, or belongs to a plug-in) is
-  named as such, and one that is not on this machine is not at hand; `codec.age` says what is wrong with either when it
-  is used.
-- `snapshot list` asks this, so of the codec nothing is loaded.
+This module does not raise errors for unusable identity files. `codec.age` reports them when they are used. To keep
+`snapshot list` fast, this module does not import the codec.
 """
 
 from __future__ import annotations
@@ -14,43 +11,59 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pyrage import IdentityError, x25519
+
 from etcd_dr.domain.snapshots.keys import KeysAtHand
 from etcd_dr.domain.text import as_utf8
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # `snapshot list` avoids loading the configuration models
     from etcd_dr.config.model import EncryptionSection
 
 _MOST_BYTES = 1 << 20
 
 
 def known_keys(encryption: EncryptionSection) -> KeysAtHand:
-    """Return the recipients that the identity files belong to, the files of which that is not known, and whom the next
-    snapshot is encrypted to."""
+    """Return the public keys of the available identities, and the recipients configured for new snapshots.
+
+    Missing identity files are skipped. Files whose public keys cannot be derived, such as passphrase-protected files
+    and plugin identities, are listed by path.
+    """
     recipients: set[str] = set()
-    untold: list[str] = []
+    unidentified_files: list[str] = []
     for path in encryption.identity_files:
         try:
             recipients.update(_recipients(path))
         except FileNotFoundError:
             continue
         except (OSError, ValueError):
-            untold.append(str(path))
+            unidentified_files.append(str(path))
     return KeysAtHand(
-        frozenset(recipients), tuple(untold), _configured(encryption) if encryption.enabled else frozenset()
+        frozenset(recipients), tuple(unidentified_files), _configured(encryption) if encryption.enabled else frozenset()
     )
 
 
 def _configured(encryption: EncryptionSection) -> frozenset[str]:
-    """Return the recipients as snapshots name them; none where one is no recipient, which may be a
-    secret in the wrong place."""
-    said = list(encryption.recipients)
+    """Return the configured recipients in the form that manifests use.
+
+    Returns an empty set if a file is unreadable or if any entry is invalid, because the entry may be a misplaced
+    secret.
+    """
+    entries = list(encryption.recipients)
     try:
         for path in encryption.recipients_files:
-            said += _lines(_text(path))
+            entries += _lines(_text(path))
     except OSError:
         return frozenset()
-    found = {" ".join(each.split()[:2]) if each.startswith("ssh-") else each.lower() for each in map(str.strip, said)}
-    return frozenset(found) if all(each.startswith(("age1", "ssh-")) for each in found) else frozenset()
+    recipients = frozenset(_normalize_recipient(entry.strip()) for entry in entries)
+    if all(recipient.startswith(("age1", "ssh-")) for recipient in recipients):
+        return recipients
+    return frozenset()
+
+
+def _normalize_recipient(text: str) -> str:
+    if text.startswith("ssh-"):
+        return " ".join(text.split()[:2])  # drop the key comment
+    return text.lower()
 
 
 def _text(path: Path) -> str:
@@ -63,13 +76,14 @@ def _lines(text: str) -> list[str]:
 
 
 def _recipients(path: Path) -> Iterator[str]:
-    """Yield the public half of each key. Raises OSError, and ValueError where one is not told."""
+    """Yield the public key of each identity in a file.
+
+    Raises OSError if the file is unreadable, and ValueError if a public key cannot be derived.
+    """
     text = _text(path)
     if "-----BEGIN" in text and "PRIVATE KEY-----" in text:
         yield _ssh_recipient(text)
         return
-    from pyrage import IdentityError, x25519  # noqa: PLC0415 - only where there is a file to read
-
     lines = _lines(text)
     if not lines:
         raise ValueError("the file contains no identities")
@@ -77,14 +91,13 @@ def _recipients(path: Path) -> Iterator[str]:
         try:
             yield str(x25519.Identity.from_str(line).to_public())
         except IdentityError:
-            raise ValueError(
-                "cannot derive the recipient from this identity"
-            ) from None  # the library may quote the secret
+            # Suppress the original error, because its message may contain the private key.
+            raise ValueError("cannot derive the recipient from this identity") from None
 
 
 def _ssh_recipient(text: str) -> str:
-    """Return the public half of an SSH key, which OpenSSH writes in clear before the private one (PROTOCOL.key)."""
-    from etcd_dr.adapters.sshsig import key_text, public_half  # noqa: PLC0415 - most keys are age's own
+    """Return the public key for an SSH private key. The OpenSSH format stores it unencrypted (PROTOCOL.key)."""
+    from etcd_dr.adapters.sshsig import key_text, public_half  # noqa: PLC0415 - loads cryptography
 
     if "BEGIN OPENSSH" not in text:
         return _recipient_of_pem(text)
@@ -93,7 +106,7 @@ def _ssh_recipient(text: str) -> str:
 
 
 def _recipient_of_pem(text: str) -> str:
-    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - heavy, and few keys are written so
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - cryptography is slow to load
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
 
     try:

@@ -1,15 +1,7 @@
-"""Files of this machine that are whole or not there, and those for work that leaves nothing behind.
+"""Atomic file writes and temporary storage on the local machine.
 
-- They hold databases in clear: files are 0600 and directories 0700, whatever the umask.
-- A file appears under its name once it is on the disk: written beside it, flushed, linked or renamed.
-- Every way of having no space is LocalStorageFull with the place as subject; the rest is FileUnreadable.
-
-What is scratch ends with its process:
-- It is locked (flock) for as long as its process uses it. A lock goes with its process, also with one that was killed;
-  process ids prove nothing across containers. So what can be locked is left over.
-- Where a disk has no room, what killed processes left there goes at once, whoever made it.
-- A scratch file in memory (memfd_create) has no name and cannot be left behind; it counts as memory of this process, so
-  it has a limit.
+The files can contain unencrypted databases, so files are created with mode 0600 and directories with mode 0700. Output
+is written to a temporary file in the destination directory, synced, and then linked or renamed into place.
 """
 
 from __future__ import annotations
@@ -41,34 +33,37 @@ OTHER_SCRATCH_DIR = (
     "increase scratch.sizeLimit."
 )
 _MARGIN_BYTES = 64 << 20
-_GROWTH = 0.05  # the database may have grown since its size was asked
+_GROWTH = 0.05  # the database may have grown since its size was queried
 
 
 @contextmanager
-def told_when_full(place: Path, *, next_step: str) -> Iterator[None]:
-    """Raise LocalStorageFull for every way of having no space; other errors pass as they are."""
+def told_when_full(location: Path, *, next_step: str) -> Iterator[None]:
+    """Convert out-of-space errors in the `with` block to LocalStorageFull. Other errors propagate unchanged."""
     try:
         yield
     except OSError as error:
         if error.errno not in _NO_ROOM:
             raise
         raise LocalStorageFull(
-            f"not enough disk space: {_reason(error)}", subject=str(place), next_step=next_step, context=_context(error)
+            f"not enough disk space: {_reason(error)}",
+            subject=str(location),
+            next_step=next_step,
+            context=_context(error),
         ) from error
 
 
 @contextmanager
-def translated(place: Path, *, next_step: str) -> Iterator[None]:
-    """Raise LocalStorageFull for every way of having no space, FileUnreadable for the rest."""
+def translated(location: Path, *, next_step: str) -> Iterator[None]:
+    """Convert out-of-space errors in the `with` block to LocalStorageFull, and any other OSError to FileUnreadable."""
     try:
-        with told_when_full(place, next_step=next_step):
+        with told_when_full(location, next_step=next_step):
             yield
     except OSError as error:
         raise FileUnreadable(
             f"cannot access the path: {_reason(error)}",
-            subject=str(place),
+            subject=str(location),
             next_step=hint(
-                "Check that the path exists and is writable:", ShellCommand(f"ls -ld {shlex.quote(str(place))}")
+                "Check that the path exists and is writable:", ShellCommand(f"ls -ld {shlex.quote(str(location))}")
             ),
             context=_context(error),
         ) from error
@@ -84,27 +79,27 @@ def _context(error: OSError) -> dict[str, str]:
 
 def read_named(
     path: Path,
-    what: str = "",
+    description: str = "",
     *,
     kind: type[EtcdDrError] = FileUnreadable,
     limit_bytes: int = -1,
     next_step: str,
 ) -> bytes:
-    """Return a file that somebody named. Where it cannot be read, raises `kind`, which calls it `what`."""
+    """Read a user-specified file. On failure, raises `error_type` with `description` in the message."""
     try:
         with path.open("rb") as file:
             return file.read(limit_bytes)
     except OSError as error:
-        said = f"cannot read {what or 'the file'}: {_reason(error)}"
-        raise kind(said, subject=str(path), next_step=next_step) from error
+        message = f"cannot read {description or 'the file'}: {_reason(error)}"
+        raise kind(message, subject=str(path), next_step=next_step) from error
 
 
 def check_room(directory: Path, needed_bytes: int, *, for_what: str, next_step: str) -> None:
-    """Raise LocalStorageFull where a directory has less room; `for_what` is what needs it."""
+    """Raise LocalStorageFull if `directory` has less than `needed_bytes` of free space."""
     with translated(directory, next_step=next_step):
         stats = os.statvfs(directory)
     free_bytes = stats.f_bavail * stats.f_frsize
-    if stats.f_blocks and free_bytes < needed_bytes:  # some network file systems do not say how large they are
+    if stats.f_blocks and free_bytes < needed_bytes:  # some network file systems report a size of zero
         raise LocalStorageFull(
             f"not enough disk space for {for_what}: {megabytes(needed_bytes)} required, {megabytes(free_bytes)} of "
             f"{megabytes(stats.f_blocks * stats.f_frsize)} free",
@@ -115,7 +110,7 @@ def check_room(directory: Path, needed_bytes: int, *, for_what: str, next_step: 
 
 
 def make_directory(directory: Path) -> None:
-    """Make a directory and what is missing above it, for the owner only; what exists is left as it is."""
+    """Create a directory and any missing parents with mode 0700. Existing directories are not changed."""
     if directory.exists():
         return
     make_directory(directory.parent)
@@ -124,7 +119,7 @@ def make_directory(directory: Path) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in a directory durable."""
+    """Flush a directory's entries to disk."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -133,18 +128,18 @@ def sync_directory(directory: Path) -> None:
 
 
 def copy_file(file: Path, copy: Path, *, check: Callable[[], object], may_link: bool = False) -> None:
-    """Copy a file, durably, for the owner only; `may_link`: a second name for it will do, where there can be one.
+    """Copy a file with mode 0600 and sync it to disk. If `may_link` is set, try a hard link first.
 
-    The file system shares the blocks where it is able to (copy_file_range(2)). `check` is called between pieces; what
-    it raises ends the copy, which is the caller's to remove.
+    The copy shares blocks with the original if the file system supports it (copy_file_range(2)). `check` is called
+    after each chunk and can raise an exception to abort. The caller must then remove the partial copy.
     """
     if may_link:
         with suppress(OSError):
             os.link(file, copy)
             return
-    opened = os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    with file.open("rb", buffering=0) as source, os.fdopen(opened, "wb", buffering=0) as target:
-        with suppress(OSError):  # a kernel or a file system that cannot; where there is no room, the next line says so
+    descriptor = os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    with file.open("rb", buffering=0) as source, os.fdopen(descriptor, "wb", buffering=0) as target:
+        with suppress(OSError):  # fall back to the loop below, which also reports a full disk
             while copy_file_range(source.fileno(), target.fileno(), _COPIED_AT_ONCE):
                 check()
         while block := source.read(_COPIED_AT_ONCE):
@@ -155,25 +150,26 @@ def copy_file(file: Path, copy: Path, *, check: Callable[[], object], may_link: 
 
 @contextmanager
 def in_memory(body: bytes) -> Iterator[int]:
-    """Lend a file that holds a secret for a program or a library, and that has no name and touches no disk.
+    """Yield the descriptor of an anonymous in-memory file that contains `body`.
 
-    It is read from its beginning, by its number or as /dev/fd/NUMBER, and only its owner may read it.
+    Use this to pass a secret to a program or library without writing it to disk. The file has mode 0600, is positioned
+    at offset 0, and can also be opened as /dev/fd/N.
     """
-    file = memfd_create("etcd-dr")
+    descriptor = memfd_create("etcd-dr")
     try:
-        os.fchmod(file, 0o600)
-        write_all(file, body)
-        os.lseek(file, 0, os.SEEK_SET)
-        yield file
+        os.fchmod(descriptor, 0o600)
+        write_all(descriptor, body)
+        os.lseek(descriptor, 0, os.SEEK_SET)
+        yield descriptor
     finally:
-        os.close(file)
+        os.close(descriptor)
 
 
 def put_new(path: Path, body: bytes) -> bool:
-    """Write a file that is not there yet, durably; False where one is."""
+    """Create a file atomically and durably. Returns False if the file already exists."""
     part = _written_part(path, body)
     try:
-        os.link(part, path)  # unlike a rename, it refuses a name that is taken
+        os.link(part, path)  # unlike rename, link fails if the destination exists
     except FileExistsError:
         return False
     finally:
@@ -183,7 +179,7 @@ def put_new(path: Path, body: bytes) -> bool:
 
 
 def put_over(path: Path, body: bytes) -> None:
-    """Write a file, durably, replacing what is there."""
+    """Create or replace a file atomically and durably."""
     _written_part(path, body).replace(path)
     sync_directory(path.parent)
 
@@ -207,16 +203,17 @@ def _open_part(path: Path) -> tuple[int, Path]:
 
 
 def write_all(descriptor: int, data: bytes | bytearray | memoryview) -> None:
-    """Write to the last byte, however often the system takes only a part."""
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(descriptor, rest) :]
+    """Write all of `data`, continuing after partial writes."""
+    remaining = memoryview(data)
+    while remaining:
+        remaining = remaining[os.write(descriptor, remaining) :]
 
 
 class PartFiles:
-    """Implements ports.machine.FileSink. `link` gives a second name to a file, or refuses: not every medium can.
+    """Creates output files that appear atomically when committed. Implements `FileSink`.
 
-    `is_durable` False: nothing waits for the disk, for files that are checked before they are used again.
+    `link` creates a hard link, and may fail on file systems without them. Set `is_durable` to False to skip fsync for
+    files that are verified before reuse.
     """
 
     def __init__(self, *, link: Callable[[Path, Path], None] = os.link, is_durable: bool = True) -> None:
@@ -245,7 +242,7 @@ class PartFiles:
 
 
 class OpenPart:
-    """Implements ports.machine.PartFile."""
+    """A temporary file that is moved to its destination on commit. Implements `PartFile`."""
 
     def __init__(
         self, destination: Path, *, overwrite: bool, link: Callable[[Path, Path], None], is_durable: bool
@@ -301,13 +298,13 @@ class OpenPart:
             self._part.replace(self._destination)
             return
         try:
-            self._link(self._part, self._destination)  # unlike a rename, it refuses a name that appeared meanwhile
+            self._link(self._part, self._destination)  # unlike rename, link fails if the destination exists
         except FileExistsError as error:
             raise _exists(self._destination) from error
         except OSError as error:
             if error.errno not in _NO_HARD_LINKS:
                 raise
-            # As well as a file system without hard links allows: a memory stick is a fine place for a snapshot.
+            # Fall back to a non-atomic check on file systems without hard links, such as those on USB drives.
             if self._destination.exists():
                 raise _exists(self._destination) from error
             self._part.rename(self._destination)
@@ -321,9 +318,9 @@ class OpenPart:
 
 
 def _flush(descriptor: int) -> None:
-    """Flush a file, and close it.
+    """Sync a file in the background and close the descriptor.
 
-    The descriptor is one of its own, so what goes wrong is told to the writer's, too (fsync(2)).
+    Errors can be ignored here, because the kernel also reports them on the writer's separate descriptor (fsync(2)).
     """
     with suppress(OSError):
         os.fsync(descriptor)
@@ -343,7 +340,12 @@ def megabytes(count_bytes: int) -> str:
 
 
 class _LockedNames:
-    """What is made in a directory that may be shared with other processes of ours, and locked while it is used."""
+    """Base class for temporary files and directories in a location that several etcd-dr processes may share.
+
+    Each entry is locked with flock while in use. The kernel releases the lock when the process exits, so an unlocked
+    entry is abandoned. Process IDs would not work across containers. If disk space is low, all abandoned entries are
+    removed immediately.
+    """
 
     kind: str
 
@@ -353,11 +355,10 @@ class _LockedNames:
 
     @property
     def _when_full(self) -> str:
-        """What to do where there is no room."""
-        place = shlex.quote(str(self._directory))
+        location = shlex.quote(str(self._directory))
         return hint(
             "Check the disk usage:",
-            ShellCommand(f"du -xhd2 $(findmnt -no TARGET -T {place})"),
+            ShellCommand(f"du -xhd2 $(findmnt -no TARGET -T {location})"),
             OTHER_SCRATCH_DIR,
         )
 
@@ -367,24 +368,26 @@ class _LockedNames:
     def _sweep(self, kinds: str) -> tuple[str, ...]:
         pattern = re.compile(rf"etcd-dr-({kinds})-[0-9a-f]{{16}}", re.ASCII)
         with translated(self._directory, next_step=self._when_full):
-            found = sorted(entry.name for entry in os.scandir(self._directory) if pattern.fullmatch(entry.name))
-        return tuple(name for name in found if self._remove_if_unused(self._directory / name))
+            names = sorted(entry.name for entry in os.scandir(self._directory) if pattern.fullmatch(entry.name))
+        return tuple(name for name in names if self._remove_if_unused(self._directory / name))
 
     def _make(self, path: Path) -> int:
-        """Make it and return it open. Raises FileNotFoundError where a sweep of another process
-        removed it meanwhile."""
+        """Create the entry and return its file descriptor.
+
+        Raises FileNotFoundError if another process removes the entry before it is opened.
+        """
         raise NotImplementedError
 
     def _make_locked(self, needed_bytes: int, *, for_what: str) -> tuple[int, Path]:
-        need_room = partial(
+        check_space = partial(
             check_room, self._directory, needed_bytes + _MARGIN_BYTES, for_what=for_what, next_step=self._when_full
         )
         try:
-            need_room()
+            check_space()
         except LocalStorageFull:
             if not self._sweep("room|scratch"):
                 raise
-            need_room()
+            check_space()
         while True:
             path = self._directory / f"etcd-dr-{self.kind}-{secrets.token_hex(8)}"
             with translated(self._directory, next_step=self._when_full):
@@ -397,7 +400,7 @@ class _LockedNames:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             if path.exists():
                 return descriptor, path
-            os.close(descriptor)  # a sweep of another process came between the two calls
+            os.close(descriptor)  # another process removed the entry before it was locked
 
     @staticmethod
     def _remove_if_unused(path: Path) -> bool:
@@ -418,9 +421,9 @@ class _LockedNames:
 
 
 class LocalScratchDirectories(_LockedNames):
-    """Implements ports.machine.ScratchDirectories."""
+    """Provides temporary directories on the local disk. Implements `ScratchDirectories`."""
 
-    kind = "room"  # of a name that earlier versions left behind, too
+    kind = "room"  # must not change, so that directories left by earlier releases are still cleaned up
 
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
@@ -437,7 +440,7 @@ class LocalScratchDirectories(_LockedNames):
         with translated(directory, next_step=self._when_full):
             try:
                 os.link(file, added)
-            except OSError:  # another file system, a file in memory, or a medium without second names
+            except OSError:  # the file is on another file system, or hard links are unsupported
                 shutil.copyfile(file, added)
                 added.chmod(0o600)
         return added
@@ -448,7 +451,7 @@ class LocalScratchDirectories(_LockedNames):
 
 
 class DirectoryScratch(_LockedNames):
-    """Implements ports.machine.ScratchSpace with files of a directory."""
+    """Provides temporary files in a directory. Implements `ScratchSpace`."""
 
     kind = "scratch"
 
@@ -467,7 +470,10 @@ class DirectoryScratch(_LockedNames):
 
 
 class MemoryScratch:
-    """Implements ports.machine.ScratchSpace in memory, at most `limit_bytes` for each file."""
+    """Provides anonymous in-memory temporary files. Implements `ScratchSpace`.
+
+    The files disappear when the process exits. They count toward its memory use, so each is limited to `limit_bytes`.
+    """
 
     def __init__(self, *, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
@@ -496,7 +502,7 @@ class MemoryScratch:
 
 
 class OpenScratch:
-    """Implements ports.machine.ScratchFile."""
+    """An open temporary file. Implements `ScratchFile`."""
 
     def __init__(self, descriptor: int, path: Path, place: Path, *, when_full: str) -> None:
         self._descriptor = descriptor

@@ -1,10 +1,10 @@
-"""Who signs the records in a store and whose signatures count, as `trust` of the configuration says it.
+"""Sign and verify store records according to the `trust` configuration.
 
-- Whoever is trusted is known when the store is opened: a file of signers that is missing or wrong is told then.
-- The own key is trusted without being listed. What reads it is loaded when it is needed: a list of
-  snapshots seldom does.
-- A configuration travels, and its signing key does not: where that is not at hand, records are written unsigned, and an
-  event says so. A recovery must not end for it. What is no key is an error.
+The trusted signers are loaded when the store is opened, so that errors are reported early. The local signing key is
+implicitly trusted. It is loaded on first use, because read-only commands rarely need it.
+
+A configuration may be copied to a machine that lacks the signing key, and that must not block a recovery. If the key
+file cannot be opened, records are written unsigned and a warning is logged. A file with invalid content is an error.
 """
 
 from __future__ import annotations
@@ -35,12 +35,13 @@ from etcd_dr.domain.signatures import (
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError, EtcdDrError, FileUnreadable
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import EventSink
 from etcd_dr.ports.object_store import MAKE_ONE, JudgedObject, no_signing_key
 
 if TYPE_CHECKING:
+    # `snapshot list` avoids loading cryptography's key serialization and the configuration models.
     from etcd_dr.adapters.signing_key import SigningKey
     from etcd_dr.config.model import TrustSection
-    from etcd_dr.ports.context import EventSink
 
 __all__ = ["SshSignature", "from_armor"]  # for tools/release.py
 
@@ -50,7 +51,10 @@ _ALLOWED = re.compile(
 
 
 class SshSignatures:
-    """Raises ConfigError and FileUnreadable where the trusted signers cannot be read."""
+    """Signs and verifies records with SSH keys.
+
+    The constructor raises ConfigError or FileUnreadable if the trusted signers cannot be loaded.
+    """
 
     def __init__(self, section: TrustSection, events: EventSink) -> None:
         self._section = section
@@ -58,7 +62,8 @@ class SshSignatures:
         self._listed = {signer.key: signer.name for signer in listed_signers(section)}
         self.judged: dict[str, JudgedObject] = {}
         self._reading = Lock()
-        self._read: tuple[SigningKey | None] | None = None
+        self._is_key_loaded = False
+        self._loaded_key: SigningKey | None = None
 
     @property
     def are_asked_for(self) -> bool:
@@ -99,14 +104,14 @@ class SshSignatures:
 
     def known_key(self, record: SignedRecord, *, place: str) -> str:
         if self.are_asked_for:
-            found = self.judge(record, place=place)
-            return found.key if found.standing is Standing.SIGNED else ""
+            check = self.judge(record, place=place)
+            return check.key if check.standing is Standing.SIGNED else ""
         try:
             signature = SshSignature.parse(record.signature)
-            is_own = signature.key_text == self.own_key
+            is_local_key = signature.key_text == self.own_key
         except ValueError:
             return ""
-        return self.own_key if is_own and signature.is_of(record.body, namespace=NAMESPACE + place) else ""
+        return self.own_key if is_local_key and signature.is_of(record.body, namespace=NAMESPACE + place) else ""
 
     def sign_file(self, body: bytes, *, purpose: str) -> str:
         if self._key is None:
@@ -115,7 +120,10 @@ class SshSignatures:
 
     @cached_property
     def _own(self) -> dict[str, str]:
-        """The name of the own key, where it can be read. Whoever only looks is told nothing of it."""
+        """A mapping from the local public key to its signer name, or an empty mapping if the key is unavailable.
+
+        Errors and warnings about the key are suppressed, because they are irrelevant to read-only commands.
+        """
         with suppress(EtcdDrError):
             if (signer := own_signer(self._section, NoEvents())) is not None:
                 return {signer.key: signer.name}
@@ -123,15 +131,16 @@ class SshSignatures:
 
     @property
     def _key(self) -> SigningKey | None:
-        with self._reading:  # a passphrase is asked for once, whatever thread comes first
-            if self._read is None:
-                self._read = (self._read_key(),)
-            return self._read[0]
+        with self._reading:  # threads share one key object, so the user is prompted for a passphrase only once
+            if not self._is_key_loaded:
+                self._loaded_key = self._read_key()
+                self._is_key_loaded = True
+            return self._loaded_key
 
     def _read_key(self) -> SigningKey | None:
         if (path := self._section.signing_key) is None:
             return None
-        from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - see above
+        from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - loads more of cryptography
 
         try:
             return read_signing_key(path, events=self._events)
@@ -143,42 +152,47 @@ class SshSignatures:
 
 
 def own_signer(section: TrustSection, events: EventSink) -> Signer | None:
-    """Return the signer that this machine is; None: it has no key. Raises FileUnreadable."""
+    """Return the signer for the local signing key, or None if no key is configured.
+
+    Raises FileUnreadable if the key cannot be loaded.
+    """
     if section.signing_key is None:
         return None
-    from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - see above
+    from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - loads more of cryptography
 
     return named_signer(read_signing_key(section.signing_key, events=events).public, section.signing_key)
 
 
-def named_signer(public: str, path: Path) -> Signer:
-    """Return the signer with this public key, by the name that its file or the `.pub` beside it has."""
-    for beside in (path, path.with_name(f"{path.name}.pub")):
+def named_signer(public_key: str, path: Path) -> Signer:
+    """Return the signer for a public key, taking its name from the key comment in `path` or `path.pub`."""
+    for candidate in (path, path.with_name(f"{path.name}.pub")):
         try:
-            signer = Signer.parse(as_utf8(beside.read_bytes()).decode().strip())
+            signer = Signer.parse(as_utf8(candidate.read_bytes()).decode().strip())
         except (OSError, ValueError):
             continue
-        if signer.key == public:
+        if signer.key == public_key:
             return signer
-    return Signer.parse(public)
+    return Signer.parse(public_key)
 
 
 def trusted_signers(section: TrustSection | None, events: EventSink) -> tuple[Signer, ...]:
-    """Return everybody whose snapshots are used on this machine, each once; none where nobody is trusted by name.
+    """Return the distinct trusted signers, or an empty tuple if signatures are not required.
 
-    This machine itself is one, if its key can be read. Raises FileUnreadable, ConfigError.
+    The result includes the local signing key if it is readable. Raises FileUnreadable or ConfigError if a signers file
+    is unusable.
     """
     if section is None or not section.is_asked_for:
         return ()
-    own = None
+    local = None
     with suppress(FileUnreadable):
-        own = own_signer(section, events)
-    return tuple({each.key: each for each in (own, *listed_signers(section)) if each is not None}.values())
+        local = own_signer(section, events)
+    signers_by_key = {signer.key: signer for signer in (local, *listed_signers(section)) if signer is not None}
+    return tuple(signers_by_key.values())
 
 
 def listed_signers(section: TrustSection) -> Iterator[Signer]:
-    """Yield the signers that are trusted by name. Raises FileUnreadable, ConfigError."""
-    yield from map(Signer.parse, section.signers)  # the section has seen to it that they are keys
+    """Yield the explicitly configured signers. Raises FileUnreadable or ConfigError if a signers file is unusable."""
+    yield from map(Signer.parse, section.signers)  # already validated by `TrustSection`
     for path in section.signers_files:
         yield from _signers_in(path)
 
@@ -191,21 +205,21 @@ def _signers_in(path: Path) -> Iterator[Signer]:
         "Alternatively, specify the key directly with --signer 'ssh-ed25519 AAAA…'.",
     )
     lines = as_utf8(body).decode(errors="replace").splitlines()
-    found = 0
+    signer_count = 0
     for number, line in enumerate(lines, start=1):
         if line.strip()[:1] in ("", "#"):
             continue
         try:
             yield Signer.parse(_as_public_line(line.strip()))
         except ValueError as error:
-            public = hint(
+            public_key_hint = hint(
                 "Specify the public key, not the private key. To extract the public key, run:",
                 ShellCommand(f"etcd-dr keygen -y {shlex.quote(str(path))} > signing.key.pub"),
             )
-            next_step = public if "PRIVATE KEY" in line else MAKE_ONE
+            next_step = public_key_hint if "PRIVATE KEY" in line else MAKE_ONE
             raise ConfigError(str(error), subject=f"{path}, line {number}", next_step=next_step) from error
-        found += 1
-    if not found:
+        signer_count += 1
+    if not signer_count:
         raise ConfigError(
             "the trusted signers file contains no public keys, so no records in the store can be trusted",
             subject=str(path),
@@ -214,13 +228,13 @@ def _signers_in(path: Path) -> Iterator[Signer]:
 
 
 def _as_public_line(line: str) -> str:
-    """Return a line of an `allowed_signers` file, such as a kit has, as a `.pub` file has it; others as they are.
+    """Convert an `allowed_signers` line, as used in a break-glass kit, to `.pub` file format.
 
-    Raises ValueError for options that make less of a key than a signer.
+    Other lines are returned unchanged. Raises ValueError if the line has unsupported options that restrict the key.
     """
-    found = None if line.startswith(KEY_TYPES) else _ALLOWED.match(line)
-    if found is None:
+    match = None if line.startswith(KEY_TYPES) else _ALLOWED.match(line)
+    if match is None:
         return line
-    if found["options"] not in (None, f'namespaces="{NAMESPACE}*"'):
+    if match["options"] not in (None, f'namespaces="{NAMESPACE}*"'):
         raise ValueError("the key has unsupported allowed_signers options (specify the key without options)")
-    return f"{found['key']} {found['names']}"
+    return f"{match['key']} {match['names']}"

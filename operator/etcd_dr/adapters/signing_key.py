@@ -1,14 +1,10 @@
-"""The key that this machine signs with, from the file that the configuration names.
+"""Load the local signing key and sign messages with it.
 
-- A plain Ed25519 key, in OpenSSH's form or PKCS#8, signs here. All others sign through the stock ssh-keygen: keys in
-  hardware, those with a passphrase, ECDSA, and the public half of one that an ssh agent has.
-- A passphrase is asked for once, by ssh-keygen on the terminal, and not at all where an agent has the
-  key. What it opens stays in memory.
-- A public key file beside its private one means the private one, as with ssh.
-- What Windows does to a text file does no harm; a private key that others can read is told, and used.
-- ssh-keygen gets keys in memory that has no name and that only we may read: so it takes one that others can read, and
-  one with Windows' line ends. It is not waited for without end: an agent that hangs must not hold up a snapshot for
-  ever.
+Unencrypted Ed25519 keys in OpenSSH or PKCS#8 format are used in-process. Hardware keys, ECDSA keys, keys with a
+passphrase and keys in ssh-agent require ssh-keygen.
+
+Keys are passed to ssh-keygen as private in-memory files. This allows key files that ssh-keygen would reject because of
+their permissions or Windows line endings. A timeout prevents an unresponsive agent from blocking a snapshot.
 """
 
 from __future__ import annotations
@@ -49,11 +45,11 @@ from etcd_dr.ports.context import EventSink
 from etcd_dr.ports.object_store import MAKE_ONE
 
 PATIENCE_SECONDS = 120.0
-"""Long enough to find a hardware key, type its PIN and touch it."""
+"""The ssh-keygen timeout, which gives the user time to find a hardware key, enter its PIN and touch it."""
 _MOST_BYTES = 1 << 16
 _NO_PRIVATE_HALF = "No private key found"
 _NOBODY_HAS_IT = rf"{_NO_PRIVATE_HALF}|Load key .*: (invalid format|error in libcrypto)"
-"""OpenSSH 8.1 to 9.0 try a public key as a private one where no agent has it."""
+"""Errors for a key that is not in ssh-agent. OpenSSH 8.1 to 9.0 then try to load the public key as a private key."""
 _USE_AGENT = "Add the key to ssh-agent, which prompts for the passphrase only once:"
 _START_AGENT = ShellCommand('eval "$(ssh-agent)"')
 _CAUSES = (
@@ -98,51 +94,51 @@ _OTHERS = (
 
 
 class SshKeygen:
+    """A wrapper for the ssh-keygen program. Its methods raise ToolMissing or ToolFailed on failure."""
+
     def __init__(self, *, patience_seconds: float = PATIENCE_SECONDS) -> None:
         self._patience_seconds = patience_seconds
 
     def sign(self, key: bytes, message: bytes, *, namespace: str, subject: str) -> bytes | None:
-        """Return an SSHSIG in its binary form; None: `key` is a public one, and no agent at hand has its private half.
-        Raises ToolFailed, ToolMissing."""
-        with in_memory(key) as key_file, in_memory(message) as said:
-            words = ["-Y", "sign", "-n", namespace, "-f", f"/dev/fd/{key_file}"]
-            status, output, told = self._run(words, stdin=said, shared=(key_file,), subject=subject)
+        """Return a binary SSHSIG signature, or None if `key` is a public key whose private key is not in ssh-agent."""
+        with in_memory(key) as key_file, in_memory(message) as message_file:
+            arguments = ["-Y", "sign", "-n", namespace, "-f", f"/dev/fd/{key_file}"]
+            status, output, stderr = self._run(arguments, stdin=message_file, shared=(key_file,), subject=subject)
         if status == 0:
             with suppress(ValueError):
                 return from_armor(output)
-        if re.search(_NOBODY_HAS_IT if b"PRIVATE KEY" not in key else _NO_PRIVATE_HALF, told):
+        if re.search(_NOBODY_HAS_IT if b"PRIVATE KEY" not in key else _NO_PRIVATE_HALF, stderr):
             return None
-        raise _failed(status, told, subject=subject)
+        raise _failed(status, stderr, subject=subject)
 
     def opened(self, key: bytes, *, subject: str) -> bytes:
-        """Return a private key without the passphrase, which is asked for on the terminal. Raises
-        ToolFailed, ToolMissing."""
+        """Prompt for the passphrase on the terminal, and return the decrypted private key."""
         tell_person(
             f"The signing key {subject} is protected by a passphrase. Enter it when ssh-keygen prompts for the old "
             "passphrase.\n"
         )
         with in_memory(key) as key_file, _terminal() as stdin:
-            words = ["-p", "-N", "", "-f", f"/dev/fd/{key_file}"]
-            status, _, told = self._run(words, stdin=stdin, shared=(key_file,), subject=subject)
+            arguments = ["-p", "-N", "", "-f", f"/dev/fd/{key_file}"]
+            status, _, stderr = self._run(arguments, stdin=stdin, shared=(key_file,), subject=subject)
             if status == 0:
                 return os.pread(key_file, 1 << 16, 0)
-        if "incorrect passphrase" in told:
+        if "incorrect passphrase" in stderr:
             raise ToolFailed(
                 "the passphrase for the signing key is missing or incorrect",
                 subject=subject,
                 next_step=hint(_USE_AGENT, _START_AGENT, ShellCommand(f"ssh-add {shlex.quote(subject)}")),
             )
-        raise _failed(status, told, subject=subject)
+        raise _failed(status, stderr, subject=subject)
 
     def _run(
-        self, words: Sequence[str], *, stdin: int, shared: tuple[int, ...], subject: str
+        self, arguments: Sequence[str], *, stdin: int, shared: tuple[int, ...], subject: str
     ) -> tuple[int, bytes, str]:
-        """Return the status, what it answered, and what it complained of."""
+        """Run ssh-keygen and return its exit status, standard output and standard error."""
         program = shutil.which("ssh-keygen")
         if program is None:
             raise ToolMissing(
                 "signing with this key requires ssh-keygen, which is not installed",
-                subject=(subject),
+                subject=subject,
                 next_step=hint(
                     "Install OpenSSH 8.1 or later, or create a key that etcd-dr can use without ssh-keygen:",
                     ShellCommand("etcd-dr keygen --signing --to signing.key"),
@@ -150,42 +146,41 @@ class SshKeygen:
             )
         output = bytearray()
 
-        def keep(data: bytes) -> None:
+        def collect_output(data: bytes) -> None:
             output[:] = (output + data)[-_MOST_BYTES:]
 
         try:
-            status, told = talk_through(
-                [program, "-q", *words],
+            status, stderr = talk_through(
+                [program, "-q", *arguments],
                 stdin=stdin,
-                write=keep,
-                shows=lambda said: "onfirm" in said,
+                write=collect_output,
+                shows=lambda line: "onfirm" in line,
                 patience_seconds=self._patience_seconds,
                 shared=shared,
             )
         except DeadlinePassed as error:
             raise ToolFailed(
                 "ssh-keygen timed out: ssh-agent or the hardware key is not responding",
-                subject=(subject),
+                subject=subject,
                 next_step=_manual_signing_hint(subject),
             ) from error
-        return status, bytes(output), told
+        return status, bytes(output), stderr
 
 
 @contextmanager
 def _terminal() -> Iterator[int]:
-    """Lend the terminal of this session; where there is none, nothing can be asked."""
+    """Yield a file descriptor for the controlling terminal, or for /dev/null if there is no terminal."""
     try:
-        file = os.open("/dev/tty", os.O_RDWR | os.O_CLOEXEC)
+        descriptor = os.open("/dev/tty", os.O_RDWR | os.O_CLOEXEC)
     except OSError:
-        file = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        yield file
+        yield descriptor
     finally:
-        os.close(file)
+        os.close(descriptor)
 
 
 def nobody_signs(subject: str) -> ToolFailed:
-    """Return the error for a public key whose private half is nowhere at hand."""
     has_agent = bool(os.environ.get("SSH_AUTH_SOCK"))
     message = (
         "the signing key file contains only a public key, and ssh-agent does not have the matching private key"
@@ -203,14 +198,13 @@ def nobody_signs(subject: str) -> ToolFailed:
     )
 
 
-def _failed(status: int, told: str, *, subject: str) -> ToolFailed:
-    """Return the error for what ssh-keygen complained of."""
-    for pattern, what, next_step in _CAUSES:
-        if re.search(pattern, told):
-            return ToolFailed(what, subject=subject, next_step=next_step)
-    lines = [line.strip() for line in told.splitlines() if line.strip()]
-    why = lines[-1].replace("/dev/fd/", "file ")[:300] if lines else f"exit status {status}"
-    return ToolFailed(f"ssh-keygen failed to sign: {why}", subject=subject, next_step=_manual_signing_hint(subject))
+def _failed(status: int, stderr: str, *, subject: str) -> ToolFailed:
+    for pattern, message, next_step in _CAUSES:
+        if re.search(pattern, stderr):
+            return ToolFailed(message, subject=subject, next_step=next_step)
+    lines = [line.strip() for line in stderr.splitlines() if line.strip()]
+    reason = lines[-1].replace("/dev/fd/", "file ")[:300] if lines else f"exit status {status}"
+    return ToolFailed(f"ssh-keygen failed to sign: {reason}", subject=subject, next_step=_manual_signing_hint(subject))
 
 
 def _manual_signing_hint(key_file: str) -> str:
@@ -221,12 +215,12 @@ def _manual_signing_hint(key_file: str) -> str:
 
 
 class SigningKey(Protocol):
-    """`public` is the public half as text, without a comment."""
+    """A key that can sign messages. `public_key` is in `.pub` file format, without a comment."""
 
     public: str
 
     def sign(self, message: bytes, *, namespace: str) -> bytes:
-        """Return an SSHSIG in its binary form. Raises ToolMissing, ToolFailed."""
+        """Return a binary SSHSIG signature. Raises ToolMissing or ToolFailed if ssh-keygen is required and fails."""
 
 
 class PlainKey:
@@ -241,24 +235,27 @@ class PlainKey:
 
 
 class KeyOfProgram:
-    """A key that ssh-keygen uses; `text` is its file: private, a handle to hardware, or public, where
-    an agent has it."""
+    """A signing key that is used through ssh-keygen.
+
+    `text` is the content of the key file: a private key, a hardware key handle, or the public key of a key in
+    ssh-agent.
+    """
 
     def __init__(self, public: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
         self.public = public
         self._text = text
         self._subject = subject
         self._program = program
-        self._one_at_a_time = Lock()  # nobody touches a key for two at once
+        self._one_at_a_time = Lock()  # a user can confirm only one signature at a time
 
     def sign(self, message: bytes, *, namespace: str) -> bytes:
-        signed = self.signed_or_none(message, namespace=namespace)
-        if signed is None:
+        signature = self.signed_or_none(message, namespace=namespace)
+        if signature is None:
             raise nobody_signs(self._subject)
-        return signed
+        return signature
 
     def signed_or_none(self, message: bytes, *, namespace: str) -> bytes | None:
-        """Return the signature, None where nobody has the private half. Raises as `sign`."""
+        """Sign like `sign`, but return None if the private key is unavailable."""
         with self._one_at_a_time:
             blob = self._program.sign(self._text, message, namespace=namespace, subject=self._subject)
         if blob is None:
@@ -276,7 +273,10 @@ class KeyOfProgram:
 
 
 class LockedKey:
-    """A private key with a passphrase. An agent that has it is asked first."""
+    """A private key that is protected by a passphrase.
+
+    If ssh-agent does not have the key, the user is prompted once and the decrypted key is kept in memory.
+    """
 
     def __init__(self, public: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
         self.public = public
@@ -290,23 +290,26 @@ class LockedKey:
     def sign(self, message: bytes, *, namespace: str) -> bytes:
         with self._one_at_a_time:
             if self._opened is None:
-                if (signed := self._agents.signed_or_none(message, namespace=namespace)) is not None:
-                    return signed
+                if (signature := self._agents.signed_or_none(message, namespace=namespace)) is not None:
+                    return signature
                 text = self._program.opened(self._text, subject=self._subject)
                 self._opened = _private_key(text, subject=self._subject, program=self._program)
         return self._opened.sign(message, namespace=namespace)
 
 
 def make_pair() -> tuple[str, str]:
-    """Return a new public key as a line, and its private one as OpenSSH writes it."""
+    """Generate an Ed25519 key pair, and return the public and private keys in OpenSSH format."""
     key = Ed25519PrivateKey.generate()
     return _public_text(key), key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
 
 
 def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None = None) -> SigningKey:
-    """Return the key of a file. Raises FileUnreadable, with the OSError as its cause where the file is not at hand."""
-    where = hint("Specify the path of the signing key with --signing-key FILE.", MAKE_ONE)
-    text = as_utf8(read_named(path, "the signing key", limit_bytes=_MOST_BYTES, next_step=where))
+    """Load a signing key from a file. As with ssh, a `.pub` path selects the adjacent private key if it exists.
+
+    Raises FileUnreadable on failure. If the file cannot be opened, the exception's `__cause__` is the OSError.
+    """
+    next_step = hint("Specify the path of the signing key with --signing-key FILE.", MAKE_ONE)
+    text = as_utf8(read_named(path, "the signing key", limit_bytes=_MOST_BYTES, next_step=next_step))
     if _PRIVATE.search(text):
         _tell_if_others_read(path, events)
     elif path.suffix == ".pub" and path.with_suffix("").is_file():
@@ -315,7 +318,7 @@ def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None
 
 
 def parse_signing_key(text: bytes, *, subject: str, program: SshKeygen | None = None) -> SigningKey:
-    """Return the key of a file's text. Raises FileUnreadable for what does not sign, with what to do instead."""
+    """Parse the content of a key file. Raises FileUnreadable if it is not a supported signing key."""
     text = as_utf8(text).replace(b"\r\n", b"\n")
     program = program or SshKeygen()
     if _PRIVATE.search(text):
@@ -324,43 +327,46 @@ def parse_signing_key(text: bytes, *, subject: str, program: SshKeygen | None = 
     if not line.strip().startswith(KEY_TYPES):
         raise _other_kind(line, text, subject=subject)
     try:
-        public = Signer.parse(line).key
+        public_key = Signer.parse(line).key
     except ValueError as error:
         raise FileUnreadable(
             str(error), subject=subject, next_step="Copy the public key again from the .pub file."
         ) from error
-    return KeyOfProgram(public, public.encode() + b"\n", subject=subject, program=program)
+    return KeyOfProgram(public_key, public_key.encode() + b"\n", subject=subject, program=program)
 
 
 def _tell_if_others_read(path: Path, events: EventSink) -> None:
-    """As ssh judges it: of our own files only, because what Kubernetes mounts belongs to root."""
-    found = path.stat()
-    if found.st_uid == os.geteuid() and found.st_mode & 0o077:
-        mode = f"{stat.S_IMODE(found.st_mode):04o}"
+    """Log a warning if other users can access the key file.
+
+    Like ssh, this checks only files that the current user owns. Kubernetes Secret mounts are owned by root.
+    """
+    file_stat = path.stat()
+    if file_stat.st_uid == os.geteuid() and file_stat.st_mode & 0o077:
+        mode = f"{stat.S_IMODE(file_stat.st_mode):04o}"
         events.emit(
             "signing_key.readable_by_others", level="warning", file=str(path), mode=mode, mend=f"chmod 600 {path}"
         )
 
 
 def _private_key(text: bytes, *, subject: str, program: SshKeygen) -> SigningKey:
-    found = _PRIVATE.search(text)
-    assert found is not None  # noqa: S101 - the callers saw to it
-    pem = found[0] + b"\n"
-    public = None
-    is_locked = b"ENCRYPTED" in pem
-    if found[1] == b"OPENSSH ":
+    match = _PRIVATE.search(text)
+    assert match is not None  # noqa: S101 - guaranteed by the callers
+    pem = match[0] + b"\n"
+    public_key = None
+    is_encrypted = b"ENCRYPTED" in pem
+    if match[1] == b"OPENSSH ":
         try:
             cipher, blob = public_half(base64.b64decode(b"".join(pem.splitlines()[1:-1])))
-            public = key_text(blob)
-            is_locked = cipher != b"none"
+            public_key = key_text(blob)
+            is_encrypted = cipher != b"none"
         except (ValueError, binascii.Error) as error:
             raise _broken(subject) from error
-        _refuse_kind(public.partition(" ")[0], subject)
-        if is_locked:
-            return LockedKey(public, pem, subject=subject, program=program)
-        if not public.startswith("ssh-ed25519 "):
-            return KeyOfProgram(public, pem, subject=subject, program=program)
-    if is_locked:
+        _refuse_kind(public_key.partition(" ")[0], subject)
+        if is_encrypted:
+            return LockedKey(public_key, pem, subject=subject, program=program)
+        if not public_key.startswith("ssh-ed25519 "):
+            return KeyOfProgram(public_key, pem, subject=subject, program=program)
+    if is_encrypted:
         raise FileUnreadable(
             "passphrase-protected keys are supported only in OpenSSH format",
             subject=subject,
@@ -369,16 +375,16 @@ def _private_key(text: bytes, *, subject: str, program: SshKeygen) -> SigningKey
             ),
         )
     try:
-        key = load_pem_private_key(pem, None) if public is None else load_ssh_private_key(pem, None)
+        key = load_pem_private_key(pem, None) if public_key is None else load_ssh_private_key(pem, None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise _broken(subject) from error
     if isinstance(key, Ed25519PrivateKey):
         return PlainKey(key)
-    public = _public_text(key)
-    _refuse_kind(public.partition(" ")[0], subject)
-    # In any other form ssh-keygen looks for the public half in a file beside it, and here is none.
+    public_key = _public_text(key)
+    _refuse_kind(public_key.partition(" ")[0], subject)
+    # For any other format, ssh-keygen would require an adjacent .pub file.
     text = key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
-    return KeyOfProgram(public, text, subject=subject, program=program)
+    return KeyOfProgram(public_key, text, subject=subject, program=program)
 
 
 def _public_text(key: PrivateKeyTypes) -> str:
@@ -389,15 +395,17 @@ def _broken(subject: str) -> FileUnreadable:
     return FileUnreadable("the private key is incomplete or damaged", subject=subject, next_step=MAKE_ONE)
 
 
-def _refuse_kind(kind: str, subject: str) -> None:
-    if kind not in KEY_TYPES:
-        raise FileUnreadable(f"keys of type {kind} are not supported for signing", subject=subject, next_step=MAKE_ONE)
+def _refuse_kind(key_type: str, subject: str) -> None:
+    if key_type not in KEY_TYPES:
+        raise FileUnreadable(
+            f"keys of type {key_type} are not supported for signing", subject=subject, next_step=MAKE_ONE
+        )
 
 
 def _other_kind(line: str, text: bytes, *, subject: str) -> FileUnreadable:
-    """Return what is said of a file that holds no key that signs. Nothing of it is repeated: it may be a secret."""
-    whole = text.decode(errors="replace")
-    for pattern, what, next_step in _OTHERS:
-        if re.search(pattern, line) or (pattern[0] != "^" and re.search(pattern, whole)):
-            return FileUnreadable(what, subject=subject, next_step=next_step)
+    """Return the error for a file that has no usable signing key. The content may be secret, so it is not quoted."""
+    content = text.decode(errors="replace")
+    for pattern, message, next_step in _OTHERS:
+        if re.search(pattern, line) or (pattern[0] != "^" and re.search(pattern, content)):
+            return FileUnreadable(message, subject=subject, next_step=next_step)
     return FileUnreadable("the file does not contain a signing key", subject=subject, next_step=MAKE_ONE)

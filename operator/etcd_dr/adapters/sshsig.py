@@ -25,7 +25,7 @@ _TOUCHED = 0x01
 
 @dataclass(frozen=True, slots=True)
 class SshSignature:
-    """A signature taken apart; nothing in it is checked yet. `key` is the public key in the form of SSH."""
+    """A parsed but unverified SSH signature. `key` is the public key in SSH wire format."""
 
     key: bytes
     namespace: bytes
@@ -34,7 +34,7 @@ class SshSignature:
 
     @classmethod
     def parse(cls, blob: bytes) -> SshSignature:
-        """Raises ValueError for what is none."""
+        """Parse a binary SSHSIG signature. Raises ValueError if it is malformed or unsupported."""
         if blob[:10] != _MAGIC + _VERSION.to_bytes(4, "big"):
             raise ValueError("not a version 1 SSH signature")
         key, rest = _take(blob[10:])
@@ -48,11 +48,11 @@ class SshSignature:
 
     @property
     def key_text(self) -> str:
-        """The public key as a `.pub` file has it, without its comment. Raises ValueError."""
+        """The public key in `.pub` file format, without a comment. Raises ValueError if the key is malformed."""
         return key_text(self.key)
 
     def is_of(self, message: bytes, *, namespace: str) -> bool:
-        """Whether its key signed this message for this namespace."""
+        """Return whether the embedded public key signed `message` in `namespace`."""
         if self.namespace != namespace.encode():
             return False
         try:
@@ -63,83 +63,87 @@ class SshSignature:
 
 
 def sign(message: bytes, key: Ed25519PrivateKey, *, namespace: str) -> bytes:
-    """Return the signature in its binary form."""
-    public = _string(b"ssh-ed25519") + _string(key.public_key().public_bytes_raw())
+    """Sign `message` and return the binary SSHSIG signature."""
+    public_key = _string(b"ssh-ed25519") + _string(key.public_key().public_bytes_raw())
     signature = _string(b"ssh-ed25519") + _string(key.sign(_signed(message, namespace.encode(), b"sha512")))
-    parts = (public, namespace.encode(), b"", b"sha512", signature)
+    parts = (public_key, namespace.encode(), b"", b"sha512", signature)
     return _MAGIC + _VERSION.to_bytes(4, "big") + b"".join(map(_string, parts))
 
 
 def armored(blob: bytes) -> str:
-    """Return a signature as `ssh-keygen -Y sign` writes it into a file."""
+    """Encode a binary signature in the ASCII-armored format that `ssh-keygen -Y sign` writes."""
     lines = textwrap.fill(base64.b64encode(blob).decode(), 70)
     return f"-----BEGIN SSH SIGNATURE-----\n{lines}\n-----END SSH SIGNATURE-----\n"
 
 
 def from_armor(text: bytes) -> bytes:
-    """Return the binary form. Raises ValueError for what is no signature."""
-    found = _ARMOR.search(text)
-    if found is None:
+    """Decode an ASCII-armored signature. Raises ValueError if `text` does not contain one."""
+    match = _ARMOR.search(text)
+    if match is None:
         raise ValueError("not an SSH signature")
-    return base64.b64decode(found[1])
+    return base64.b64decode(match[1])
 
 
 def key_text(blob: bytes) -> str:
-    """Return a public key as a `.pub` file has it, without its comment. Raises ValueError."""
+    """Convert a public key from SSH wire format to `.pub` file format. Raises ValueError if it is malformed."""
     return f"{_take(blob)[0].decode('ascii')} {base64.b64encode(blob).decode()}"
 
 
 def public_half(body: bytes) -> tuple[bytes, bytes]:
-    """Return the cipher and the public key of a private one in OpenSSH's form, where both stand in
-    clear (PROTOCOL.key).
+    """Return the cipher name and public key from an OpenSSH private key.
 
-    Raises ValueError for what is none.
+    Both fields are stored unencrypted (PROTOCOL.key). Raises ValueError if the key is malformed.
     """
     if not body.startswith(_PRIVATE_MAGIC):
         raise ValueError("not an OpenSSH private key")
     cipher, rest = _take(body[len(_PRIVATE_MAGIC) :])
     _kdf, rest = _take(rest)
     _options, rest = _take(rest)
-    return cipher, _take(rest[4:])[0]  # behind the number of keys, which is 1
+    return cipher, _take(rest[4:])[0]  # skip the key count, which is always 1
 
 
 def _signed(message: bytes, namespace: bytes, digest: bytes) -> bytes:
     return _MAGIC + b"".join(map(_string, (namespace, b"", digest, _DIGESTS[digest](message).digest())))
 
 
-def _verify(key: bytes, signature: bytes, signed: bytes) -> None:
-    """Raises InvalidSignature, and ValueError for keys and signatures that are not whole or of an unknown kind."""
-    kind, key = _take(key)
-    signed_as, rest = _take(signature)
-    if signed_as != kind:
+def _verify(key: bytes, signature: bytes, signed_data: bytes) -> None:
+    """Verify a signature in SSH wire format.
+
+    Raises InvalidSignature if it does not match, and ValueError if the key or signature is malformed or unsupported.
+    """
+    key_type, key = _take(key)
+    signature_type, rest = _take(signature)
+    if signature_type != key_type:
         raise ValueError("the signature type does not match the key type")
     raw, rest = _take(rest)
-    if kind.startswith((b"ecdsa-", b"sk-ecdsa-")):
+    if key_type.startswith((b"ecdsa-", b"sk-ecdsa-")):
         _curve, key = _take(key)
     point, application = _take(key)
-    if kind.startswith(b"sk-"):
+    if key_type.startswith(b"sk-"):
         if len(rest) != 5 or not rest[0] & _TOUCHED:
             raise ValueError("the hardware key signature is missing the user presence (touch) flag")
-        signed = hashlib.sha256(_take(application)[0]).digest() + rest + hashlib.sha256(signed).digest()
+        signed_data = hashlib.sha256(_take(application)[0]).digest() + rest + hashlib.sha256(signed_data).digest()
     elif rest:
         raise ValueError("unexpected data after the signature")
-    if kind in (b"ssh-ed25519", b"sk-ssh-ed25519@openssh.com"):
-        Ed25519PublicKey.from_public_bytes(point).verify(raw, signed)
-    elif kind in (b"ecdsa-sha2-nistp256", b"sk-ecdsa-sha2-nistp256@openssh.com"):
-        _verify_ecdsa(point, raw, signed)
+    if key_type in (b"ssh-ed25519", b"sk-ssh-ed25519@openssh.com"):
+        Ed25519PublicKey.from_public_bytes(point).verify(raw, signed_data)
+    elif key_type in (b"ecdsa-sha2-nistp256", b"sk-ecdsa-sha2-nistp256@openssh.com"):
+        _verify_ecdsa(point, raw, signed_data)
     else:
         raise ValueError("unsupported key type")
 
 
-def _verify_ecdsa(point: bytes, signature: bytes, signed: bytes) -> None:
-    # A list of snapshots waits for what it needs, and most keys are Ed25519.
+def _verify_ecdsa(point: bytes, signature: bytes, signed_data: bytes) -> None:
+    # Most keys are Ed25519, so `snapshot list` rarely needs to load these parts of cryptography.
     from cryptography.hazmat.primitives.asymmetric import ec, utils  # noqa: PLC0415
     from cryptography.hazmat.primitives.hashes import SHA256  # noqa: PLC0415
 
     r, rest = _take(signature)
     s, _ = _take(rest)
-    numbers = utils.encode_dss_signature(int.from_bytes(r, "big"), int.from_bytes(s, "big"))
-    ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point).verify(numbers, signed, ec.ECDSA(SHA256()))
+    der_signature = utils.encode_dss_signature(int.from_bytes(r, "big"), int.from_bytes(s, "big"))
+    ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point).verify(
+        der_signature, signed_data, ec.ECDSA(SHA256())
+    )
 
 
 def _string(value: bytes) -> bytes:
@@ -147,7 +151,7 @@ def _string(value: bytes) -> bytes:
 
 
 def _take(data: bytes) -> tuple[bytes, bytes]:
-    """Return the string at the beginning, and what follows it."""
+    """Read a length-prefixed SSH string, and return it together with the remaining data."""
     end = 4 + int.from_bytes(data[:4], "big")
     if len(data) < max(4, end):
         raise ValueError("the data is truncated")

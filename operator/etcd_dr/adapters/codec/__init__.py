@@ -1,11 +1,7 @@
-"""The envelope around a snapshot as zstd and age have it: the stock `zstd` and `age` programs can undo everything here.
+"""Compress snapshots with zstd and encrypt them with age, in a single streaming pass.
 
-- Compressed first, then encrypted, in one pass; decoding undoes whatever the stages say, in reverse order.
-- A database that never had etcd's trailer gets one at the end: the stage `no-trailer` says so.
-- `age` is the one place that calls pyrage; keys that pyrage does not know are for the stock `age`.
-- The libraries are imported where they are used, so that a command that opens nothing does not wait for them.
-
-Why this envelope: docs/decisions.md, 5.
+The standard `zstd` and `age` programs can decode the output (docs/decisions.md, 5). Decoding processes the recorded
+stages in reverse order. For a database with the `no-trailer` stage, it also appends etcd's SHA-256 trailer.
 """
 
 from __future__ import annotations
@@ -14,6 +10,8 @@ import hashlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
+
+import zstandard
 
 from etcd_dr.adapters.codec import age
 from etcd_dr.adapters.codec.age import (
@@ -41,15 +39,17 @@ __all__ = [
     "read_recipients_files",
 ]
 
-_PIECE_BYTES = 1 << 20  # measured: below some 64 KiB the calls between Python and the libraries begin to show
+_PIECE_BYTES = 1 << 20  # call overhead becomes measurable below about 64 KiB
 
 
 class EnvelopeEncoder:
-    """Compresses and encrypts, and says so in `stages`.
+    """Compresses and encrypts a stream.
 
-    `zstd_level` None stores uncompressed; `threads` 0 compresses in the calling thread, n > 0 beside it, with some
-    MiB of memory each. Without recipients nothing is encrypted. Every zstd frame carries a checksum of its content.
-    `tools` are directories with the stock `age` and its plug-ins, which are looked at before PATH.
+    Compression is disabled if `zstd_level` is None, and encryption is disabled if there are no recipients. Each zstd
+    frame includes a content checksum.
+
+    `threads` is the number of compression workers, which use a few MiB each. With 0, compression runs in the calling
+    thread. The `tools` directories are searched before PATH for `age` and its plugins.
     """
 
     def __init__(
@@ -66,19 +66,19 @@ class EnvelopeEncoder:
         self._program = AgeProgram(tuple(tools))
 
     def try_out(self) -> None:
-        """Find out now whether the programs that the recipients need are there. Raises ToolMissing, ToolFailed."""
+        """Raise ToolMissing or ToolFailed if a program that the recipients require is missing or does not work."""
         if age.needs_program(self._recipients):
             self._program.try_out([recipient.text for recipient in self._recipients])
 
     @property
     def stages(self) -> tuple[StageFacts, ...]:
-        found = []
+        stages = []
         if self._zstd_level is not None:
-            found.append(StageFacts(name="zstd", parameters={"level": self._zstd_level}))
+            stages.append(StageFacts(name="zstd", parameters={"level": self._zstd_level}))
         if self._recipients:
             texts = tuple(recipient.text for recipient in self._recipients)
-            found.append(StageFacts(name="age", parameters={"recipients": texts}))
-        return tuple(found)
+            stages.append(StageFacts(name="age", parameters={"recipients": texts}))
+        return tuple(stages)
 
     def encode(self, chunks: Iterator[bytes], write: Write) -> None:
         pieces = chunks if self._zstd_level is None else _compress(chunks, self._zstd_level, self._threads)
@@ -90,8 +90,6 @@ class EnvelopeEncoder:
 
 
 def _compress(chunks: Iterator[bytes], level: int, threads: int) -> Iterator[bytes]:
-    import zstandard  # noqa: PLC0415 - heavy, see the package
-
     compressor = zstandard.ZstdCompressor(level=level, threads=threads, write_checksum=True)
     chunker: Any = compressor.chunker(chunk_size=_PIECE_BYTES)
     for chunk in chunks:
@@ -100,7 +98,10 @@ def _compress(chunks: Iterator[bytes], level: int, threads: int) -> Iterator[byt
 
 
 class EnvelopeDecoder:
-    """Opens what `EnvelopeEncoder` made, and single layers of what other tools made. `tools`: as there."""
+    """Decrypts and decompresses snapshots written by `EnvelopeEncoder` or by other backup tools.
+
+    The `tools` directories are searched before PATH for `age` and its plugins.
+    """
 
     def __init__(self, identities: Iterable[AgeIdentity] = (), *, tools: Iterable[Path] = ()) -> None:
         self._identities = tuple(identities)
@@ -111,7 +112,7 @@ class EnvelopeDecoder:
         return bool(self._identities)
 
     def file_key(self, head: bytes, *, subject: str) -> bytes:
-        from etcd_dr.adapters.codec.file_key import unwrap  # noqa: PLC0415 - heavy, see the package
+        from etcd_dr.adapters.codec.file_key import unwrap  # noqa: PLC0415 - loads cryptography
 
         return unwrap(head, self._identities, subject=subject)
 
@@ -128,7 +129,7 @@ class EnvelopeDecoder:
         limit_bytes: int,
     ) -> None:
         lacks_trailer = bool(stages) and stages[0].name == NO_TRAILER
-        outside, encryption, inside = _split(stages[1:] if lacks_trailer else stages, subject=subject)
+        outer_stages, encryption, inner_stages = _split(stages[1:] if lacks_trailer else stages, subject=subject)
         encrypted_to = _recipients(encryption) if encryption is not None else ()
         if encryption is not None and not self._identities:
             target = recipients_text(encrypted_to)
@@ -143,12 +144,12 @@ class EnvelopeDecoder:
                 context={"encrypted_to": target},
             )
         sink = _Sink(write, limit_bytes=limit_bytes, subject=subject, adds_trailer=lacks_trailer)
-        unpackers = [unpacker(stage, subject) for stage in inside]
-        for stage in outside:
+        unpackers = [unpacker(stage, subject) for stage in inner_stages]
+        for stage in outer_stages:
             chunks = _unpacked(chunks, unpacker(stage, subject))
         feed: Write = sink.feed
-        for each in reversed(unpackers):
-            feed = _then(each, feed)
+        for layer in reversed(unpackers):
+            feed = _then(layer, feed)
         if encryption is None:
             for chunk in chunks:
                 feed(chunk)
@@ -161,14 +162,16 @@ class EnvelopeDecoder:
                 encrypted_to=encrypted_to,
                 subject=subject,
             )
-        for each in unpackers:
-            each.finish()
+        for layer in unpackers:
+            layer.finish()
         sink.finish()
 
 
 class _Sink:
-    """The end of the pipe: gathers small pieces and refuses to pass on more than the limit. `adds_trailer`: the SHA-256
-    of all of them follows, as etcd sends it."""
+    """Buffers decoded data into larger writes and enforces a size limit.
+
+    If `adds_trailer` is set, the SHA-256 digest of the data is appended, as in an etcd snapshot.
+    """
 
     def __init__(self, write: Write, *, limit_bytes: int, subject: str, adds_trailer: bool = False) -> None:
         self._write = write
@@ -217,9 +220,9 @@ class _Sink:
 def _split(
     stages: tuple[StageFacts, ...], *, subject: str
 ) -> tuple[tuple[StageFacts, ...], StageFacts | None, tuple[StageFacts, ...]]:
-    """Return the stages around encryption in the order in which they are undone: outside, age, inside."""
-    undone = tuple(reversed(stages))
-    for stage in undone:
+    """Return the stages before decryption, the age stage (or None) and the remaining stages, in decoding order."""
+    decode_order = tuple(reversed(stages))
+    for stage in decode_order:
         if stage.name != "age" and stage.name not in UNPACKED:
             raise UnsupportedFormat(
                 f"the file uses the encoding {stage.name[:40]!r}, which this version of etcd-dr does not support",
@@ -230,8 +233,8 @@ def _split(
                     ShellCommand("etcd-dr version"),
                 ),
             )
-    places = [place for place, stage in enumerate(undone) if stage.name == "age"]
-    if len(places) > 1:
+    age_indexes = [index for index, stage in enumerate(decode_order) if stage.name == "age"]
+    if len(age_indexes) > 1:
         raise UnsupportedFormat(
             "the file has multiple layers of encryption, which is not supported",
             subject=subject,
@@ -240,9 +243,10 @@ def _split(
                 ShellCommand("age --decrypt --identity FILE --output FILE ENCRYPTED-FILE"),
             ),
         )
-    if not places:
-        return (), None, undone
-    return undone[: places[0]], undone[places[0]], undone[places[0] + 1 :]
+    if not age_indexes:
+        return (), None, decode_order
+    index = age_indexes[0]
+    return decode_order[:index], decode_order[index], decode_order[index + 1 :]
 
 
 def _unpacked(chunks: Iterator[bytes], layer: Unpacker | Part) -> Iterator[bytes]:
@@ -251,10 +255,10 @@ def _unpacked(chunks: Iterator[bytes], layer: Unpacker | Part) -> Iterator[bytes
     layer.finish()
 
 
-def _then(layer: Unpacker | Part, following: Write) -> Write:
+def _then(layer: Unpacker | Part, write: Write) -> Write:
     def feed(data: bytes) -> None:
         for piece in layer.feed(data):
-            following(piece)
+            write(piece)
 
     return feed
 

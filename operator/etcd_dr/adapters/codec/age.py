@@ -1,21 +1,11 @@
-"""age (age-encryption.org/v1): recipients and identities as people keep them, and streams through the
-library or the stock program.
+"""Key parsing and streaming encryption for the age format (age-encryption.org/v1).
 
-- Identities come from files only, never from an argument of a command: other users can read those.
-- An error names the file and the line, never what stands there: it may be a secret in the wrong place.
-- The library has X25519 (`age1…`, `AGE-SECRET-KEY-1…`) and SSH keys (ed25519, RSA) without a passphrase. What opens
-  with one of those never waits for somebody to touch a hardware key. Passphrases are refused by name.
-- What a callback raises comes through. pyrage calls back into Python to read and to write, and three things go wrong:
-  encryption turns the exception into an `EncryptError` with the text only, the header of a decryption does the same,
-  and what the very last write raises is dropped silently (its `BufWriter` is flushed by a destructor). A full disk
-  would look like a finished upload. So every callback remembers its first exception, and it is raised again afterwards.
+pyrage handles X25519 keys and SSH keys (Ed25519 and RSA). Plugin keys and post-quantum keys require the `age` program.
+Decryption tries pyrage first, so the user has to touch a hardware key only if no other key matches. Passphrases are not
+supported.
 
-Keys of plug-ins (`age1yubikey1…`) and post-quantum ones (`age1pq1…`) are for the stock program, which
-then encrypts to all recipients:
-- An end counts only with status 0 and after everything was read: else it raises, and nobody takes the
-  part for the whole.
-- Identities are handed over in memory that has no name, never by an argument or a file: other users could read those.
-- Whether it knows a key, has the plug-in, and takes these recipients together, it says itself (`try_out`).
+Identities are never passed as command-line arguments or written to disk, because other users could read them there.
+Errors identify a key by file and line number, and never quote content that might be secret.
 """
 
 from __future__ import annotations
@@ -32,6 +22,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+
+import pyrage
 
 from etcd_dr.adapters.local_files import in_memory, read_named
 from etcd_dr.adapters.programs import DeadlinePassed, InputLeft, talk_through
@@ -50,7 +42,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import Write
 
 _SILENCE_SECONDS = 300.0
-"""Long enough to look for a hardware key and touch it."""
+"""The idle timeout for `age`, which gives the user time to find and touch a hardware key."""
 _NO_PLUGIN = re.compile(r"([\w.+-]+) plugin: couldn't start plugin|age-plugin-([\w.+-]+)\W.*not found")
 _IDENTITY_OF_A_PLUGIN = re.compile(r"AGE-PLUGIN-(.+)-1", re.IGNORECASE)
 _POST_QUANTUM_PAIR = re.compile(r"^# public key: (age1pq1\S+)\s+(AGE-SECRET-KEY-PQ-1\S+)", re.MULTILINE)
@@ -58,7 +50,7 @@ _NO_MATCH = re.compile(r"no identity matched|no matching keys", re.IGNORECASE)
 _BROKEN = re.compile(r"failed to read header|payload chunk|unexpected EOF|trailing data|bad header MAC", re.IGNORECASE)
 _OLD_PROGRAM = re.compile(r"unknown (identity|recipient) type|malformed (secret key|recipient)", re.IGNORECASE)
 _WITHIN_AGE = frozenset({"pq", "tag", "tagpq"})
-"""Kinds that were plug-ins first, and that age knows by itself since 1.3."""
+"""Key types that are built into age 1.3 and later, but require a plugin in older versions."""
 _LOOK = hint(
     "For more details, run age manually:",
     ShellCommand("age --encrypt --recipient RECIPIENT --output /dev/null /dev/null"),
@@ -84,67 +76,71 @@ _HEAD_BYTES = 256
 
 @dataclass(frozen=True, slots=True)
 class KeyOfProgram:
-    """A recipient or an identity that only the program knows; `text` may be a secret."""
+    """A recipient or identity that requires the `age` program. `text` may be secret."""
 
     text: str = field(repr=False)
 
 
 class NothingMatches(Exception):
-    """No identity at hand opens it."""
+    """None of the identities can decrypt the file."""
 
 
 @dataclass(frozen=True, slots=True)
 class AgeProgram:
-    """`directories` are looked at before PATH, for age and for its plug-ins."""
+    """A wrapper for the `age` program.
+
+    `directories` are searched before PATH for `age` and its plugins. A run succeeds only if `age` reads all input and
+    exits with status 0, so partial output is never accepted. Otherwise, the methods raise ToolMissing or ToolFailed.
+    """
 
     directories: tuple[Path, ...] = ()
 
     def try_out(self, recipients: Sequence[str]) -> None:
-        """Encrypt nothing to these recipients. Raises ToolMissing, ToolFailed."""
+        """Check that `age` and its plugins support these recipients by encrypting empty input."""
         self.encrypt(iter(()), lambda _data: None, recipients=recipients)
 
     def make_post_quantum_pair(self) -> tuple[str, str]:
-        """Return a new recipient and its identity, as the stock age-keygen makes them. Raises ToolMissing."""
+        """Generate a post-quantum key with `age-keygen`, and return the recipient and the identity."""
         program = shutil.which("age-keygen", path=self._search_path)
         if program is None:
             raise _missing("age-keygen")
-        made = subprocess.run([program, "-pq"], capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
-        found = _POST_QUANTUM_PAIR.search(made.stdout)
-        if made.returncode != 0 or found is None:  # before 1.3 it does not know the option
+        result = subprocess.run([program, "-pq"], capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
+        match = _POST_QUANTUM_PAIR.search(result.stdout)
+        if result.returncode != 0 or match is None:  # versions before 1.3 do not support -pq
             raise _missing("age-plugin-pq")
-        return found[1], found[2]
+        return match[1], match[2]
 
     @property
     def _search_path(self) -> str:
         return os.pathsep.join([*map(str, self.directories), os.environ.get("PATH", os.defpath)])
 
     def encrypt(self, chunks: Iterator[bytes], write: Write, *, recipients: Sequence[str]) -> None:
-        """Push the encrypted form of all chunks to `write`. Raises as `try_out`, and what either raises."""
-        named = [word for recipient in recipients for word in ("--recipient", recipient)]
+        """Encrypt `chunks` and pass the output to `write`. Exceptions from `chunks` and `write` propagate."""
+        arguments = [argument for recipient in recipients for argument in ("--recipient", recipient)]
         plugins = {plugin_of(recipient) for recipient in recipients}
-        status, told = self._run(["--encrypt", *named], chunks, write, plugins=plugins)
+        status, stderr = self._run(["--encrypt", *arguments], chunks, write, plugins=plugins)
         if status != 0:
-            raise _failed(told, status, "encrypt")
+            raise _failed(stderr, status, "encrypt")
 
     def decrypt(self, chunks: Iterator[bytes], write: Write, *, identities: Sequence[str], subject: str) -> None:
-        """Push the plain form of all chunks to `write`.
+        """Decrypt `chunks` and pass the output to `write`. Exceptions from `chunks` and `write` propagate.
 
-        Raises NothingMatches, SnapshotDamaged, UnsupportedFormat (a passphrase), ToolMissing,
-        ToolFailed, and what either raises.
+        Raises `NoMatchingIdentity` if no identity matches, SnapshotDamaged if the data is corrupt, and
+        UnsupportedFormat if the file requires a passphrase.
         """
-        plugins = {found[1].lower() for identity in identities if (found := _IDENTITY_OF_A_PLUGIN.match(identity))}
+        plugins = {match[1].lower() for identity in identities if (match := _IDENTITY_OF_A_PLUGIN.match(identity))}
         with in_memory("".join(f"{identity}\n" for identity in identities).encode()) as keys:
             arguments = ["--decrypt", "--identity", f"/dev/fd/{keys}"]
-            status, told = self._run(arguments, chunks, write, plugins=plugins, shared=(keys,))
+            status, stderr = self._run(arguments, chunks, write, plugins=plugins, shared=(keys,))
         if status == 0:
             return
-        if _NO_MATCH.search(told):
-            raise NothingMatches(told)
-        if "passphrase" in told:
+        if _NO_MATCH.search(stderr):
+            raise NothingMatches(stderr)
+        if "passphrase" in stderr:
             raise _needs_passphrase(subject)
-        if _BROKEN.search(told):
-            raise broken_envelope(subject, "age", _reason(told))
-        raise _failed(told, status, "decrypt")
+        if _BROKEN.search(stderr):
+            raise broken_envelope(subject, "age", _reason(stderr))
+        raise _failed(stderr, status, "decrypt")
 
     def _run(
         self,
@@ -155,7 +151,10 @@ class AgeProgram:
         plugins: Collection[str],
         shared: tuple[int, ...] = (),
     ) -> tuple[int, str]:
-        """Return the status and the end of standard error. `plugins` are those that age will ask for."""
+        """Run `age` and return its exit status and the tail of its standard error.
+
+        `plugins` lists the required plugins for the installation hint.
+        """
         program = shutil.which("age", path=self._search_path)
         if program is None:
             raise _missing("age", *(f"age-plugin-{name}" for name in sorted({*plugins} - _WITHIN_AGE - {""})))
@@ -164,7 +163,7 @@ class AgeProgram:
                 [program, *arguments],
                 stdin=chunks,
                 write=write,
-                shows=lambda said: "error: " not in said,  # errors are told by us
+                shows=lambda line: "error: " not in line,  # errors are reported as exceptions instead
                 patience_seconds=_SILENCE_SECONDS,
                 shared=shared,
                 environ={**os.environ, "PATH": self._search_path},
@@ -177,40 +176,42 @@ class AgeProgram:
             raise ToolFailed("age exited before it read all of its input", subject=program, next_step=_LOOK) from error
 
 
-def _reason(told: str) -> str:
-    lines = [line.strip() for line in told.splitlines() if line.strip() and "age/report" not in line]
+def _reason(stderr: str) -> str:
+    lines = [line.strip() for line in stderr.splitlines() if line.strip() and "age/report" not in line]
     return lines[-1].removeprefix("age: ").removeprefix("error: ")[:300] if lines else "no error output"
 
 
-def _failed(told: str, status: int, what: str) -> EtcdDrError:
-    if found := _NO_PLUGIN.search(told):
-        return _missing(f"age-plugin-{found[1] or found[2]}")
-    if _OLD_PROGRAM.search(told):
+def _failed(stderr: str, status: int, operation: str) -> EtcdDrError:
+    if match := _NO_PLUGIN.search(stderr):
+        return _missing(f"age-plugin-{match[1] or match[2]}")
+    if _OLD_PROGRAM.search(stderr):
         return _missing("age-plugin-pq")
-    how = f"age was killed by signal {-status}" if status < 0 else f"failed to {what}"
-    return ToolFailed(f"{how}: {_reason(told)}", subject="age", next_step=_LOOK)
+    summary = f"age was killed by signal {-status}" if status < 0 else f"failed to {operation}"
+    return ToolFailed(f"{summary}: {_reason(stderr)}", subject="age", next_step=_LOOK)
 
 
-def _missing(name: str, *beside: str) -> ToolMissing:
-    """Return the error for a program that lacks; `beside` are those that it needs."""
-    is_within = name.removeprefix("age-plugin-") in _WITHIN_AGE
-    wanted = ["age 1.3 or later", *([name] if name.startswith("age-plugin-") and not is_within else beside)]
-    or_else = f" To use your current version of age, install {name} instead." if is_within else ""
-    return ToolMissing(
-        (
-            "the installed version of age is too old: this key type requires age 1.3 or later"
-            if is_within
-            else f"this key type requires {name}, which is not installed"
-        ),
-        subject="age" if is_within else name,
-        next_step=f"Install {' and '.join(wanted)} in a directory that is listed in PATH or "
-        f"tools.directories.{or_else}",
-    )
+def _missing(name: str, *plugins: str) -> ToolMissing:
+    """Return the error for a missing program. The hint also lists the required `plugins`."""
+    is_built_in = name.removeprefix("age-plugin-") in _WITHIN_AGE
+    required = ["age 1.3 or later"]
+    if name.startswith("age-plugin-") and not is_built_in:
+        required.append(name)
+    else:
+        required.extend(plugins)
+    next_step = f"Install {' and '.join(required)} in a directory that is listed in PATH or tools.directories."
+
+    if is_built_in:
+        return ToolMissing(
+            "the installed version of age is too old: this key type requires age 1.3 or later",
+            subject="age",
+            next_step=f"{next_step} To use your current version of age, install {name} instead.",
+        )
+    return ToolMissing(f"this key type requires {name}, which is not installed", subject=name, next_step=next_step)
 
 
 @dataclass(frozen=True, slots=True)
 class AgeRecipient:
-    """A public key to encrypt to. `text` is public; `handle` is the library's object, or a KeyOfProgram."""
+    """A public key for encryption. `handle` is a pyrage recipient or an `ExternalAgeKey`."""
 
     text: str
     handle: object = field(repr=False, compare=False)
@@ -218,48 +219,47 @@ class AgeRecipient:
 
 @dataclass(frozen=True, slots=True)
 class AgeIdentity:
-    """A private key. `recipient` is its public side, or where that is not known the file it came
-    from; never the key."""
+    """A private key for decryption.
+
+    `recipient` is safe to display. It is the public key if known, and otherwise describes the key's source file.
+    """
 
     recipient: str
     handle: object = field(repr=False, compare=False)
 
 
 def parse_recipients(texts: Iterable[str]) -> tuple[AgeRecipient, ...]:
-    """Return the recipients that `texts` spell, each once, in order. Raises RecipientInvalid."""
-    found = {
-        recipient.text: recipient
-        for number, text in enumerate(texts, start=1)
-        for recipient in [_recipient(text.strip(), place=f"encryption.recipients, entry {number}")]
-    }
-    return tuple(found.values())
+    """Parse recipients in order and remove duplicates. Raises RecipientInvalid if an entry is invalid."""
+    recipients: dict[str, AgeRecipient] = {}
+    for number, text in enumerate(texts, start=1):
+        recipient = _recipient(text.strip(), place=f"encryption.recipients, entry {number}")
+        recipients[recipient.text] = recipient
+    return tuple(recipients.values())
 
 
 def read_recipients_files(paths: Sequence[Path]) -> tuple[AgeRecipient, ...]:
-    """Return the recipients of files with one a line, as `age --recipients-file` reads them.
+    """Read files that contain one recipient per line, like `age --recipients-file`.
 
-    Raises FileUnreadable, RecipientInvalid (also for a file without any).
+    Raises FileUnreadable if a file cannot be read, and RecipientInvalid if it is empty or has an invalid entry.
     """
-    found: dict[str, AgeRecipient] = {}
+    recipients: dict[str, AgeRecipient] = {}
     for path in paths:
-        of_file = [_recipient(line, place=f"{path}, line {number}") for number, line in _lines(_text(path))]
-        if not of_file:
+        file_recipients = [_recipient(line, place=f"{path}, line {number}") for number, line in _lines(_text(path))]
+        if not file_recipients:
             raise _invalid("the recipients file contains no recipients (public keys)", place=str(path))
-        found |= {recipient.text: recipient for recipient in of_file}
-    return tuple(found.values())
+        recipients |= {recipient.text: recipient for recipient in file_recipients}
+    return tuple(recipients.values())
 
 
 def read_identity_files(paths: Sequence[Path]) -> tuple[AgeIdentity, ...]:
-    """Return all identities of all files: age's own (several a file, comments allowed) or one SSH private key each.
+    """Read identity files, each of which contains either age identities or one SSH private key.
 
-    Raises FileUnreadable, RecipientInvalid (also for a file without any).
+    Raises FileUnreadable if a file cannot be read, and RecipientInvalid if it is empty or has an invalid entry.
     """
     return tuple(identity for path in paths for identity in _identities(path))
 
 
 def _recipient(text: str, *, place: str) -> AgeRecipient:
-    import pyrage  # noqa: PLC0415 - heavy, see the package
-
     if text.upper().startswith(("AGE-SECRET-KEY-", "AGE-PLUGIN-")):
         raise RecipientInvalid(
             "expected a recipient (public key), but found an age identity (private key)",
@@ -272,11 +272,11 @@ def _recipient(text: str, *, place: str) -> AgeRecipient:
         )
     try:
         if text.startswith("ssh-"):
-            text = " ".join(text.split()[:2])  # the comment behind an SSH key is no part of it
+            text = " ".join(text.split()[:2])  # drop the key comment
             return AgeRecipient(text, pyrage.ssh.Recipient.from_str(text))
         if plugin_of(text):
-            checked = str(pyrage.plugin.Recipient.from_str(text.lower()))
-            return AgeRecipient(checked, KeyOfProgram(checked))
+            normalized = str(pyrage.plugin.Recipient.from_str(text.lower()))
+            return AgeRecipient(normalized, KeyOfProgram(normalized))
         recipient = pyrage.x25519.Recipient.from_str(text)
     except pyrage.RecipientError as error:
         raise _invalid("invalid or unsupported recipient (public key)", place=place) from _without_text(error)
@@ -297,11 +297,11 @@ def _identities(path: Path) -> Iterator[AgeIdentity]:
                 ShellCommand(f"age --decrypt --output FILE {shlex.quote(str(path))}"),
             ),
         )
-    found = 0
+    identity_count = 0
     for number, line in _lines(text):
-        found += 1
+        identity_count += 1
         yield _age_identity(line, place=f"{path}, line {number}", public=_public_side(text, number))
-    if not found:
+    if not identity_count:
         raise _invalid(
             "the identity file contains no age identities (private keys)",
             place=str(path),
@@ -310,18 +310,19 @@ def _identities(path: Path) -> Iterator[AgeIdentity]:
 
 
 def _public_side(text: str, number: int) -> str:
-    """Return the recipient that the comments right above a line name, as all programs write them; empty: none does."""
+    """Return the public key from the comments directly above line `number`, or an empty string.
+
+    By convention, key generators write the public key in a comment above each identity.
+    """
     for line in reversed(text.splitlines()[: number - 1]):
         if not line.lstrip().startswith("#"):
             break
-        if named := _NAMED.search(line):
-            return named[1]
+        if match := _NAMED.search(line):
+            return match[1]
     return ""
 
 
 def _age_identity(line: str, *, place: str, public: str) -> AgeIdentity:
-    import pyrage  # noqa: PLC0415 - heavy, see the package
-
     try:
         if line.upper().startswith("AGE-PLUGIN-"):
             name = pyrage.plugin.Identity.from_str(line.upper()).plugin()
@@ -337,8 +338,6 @@ def _age_identity(line: str, *, place: str, public: str) -> AgeIdentity:
 
 
 def _ssh_identity(text: str, path: Path) -> AgeIdentity:
-    import pyrage  # noqa: PLC0415 - heavy, see the package
-
     try:
         return AgeIdentity(f"the SSH key {path}", pyrage.ssh.Identity.from_buffer(text.encode()))
     except pyrage.IdentityError as error:
@@ -353,8 +352,8 @@ def _ssh_identity(text: str, path: Path) -> AgeIdentity:
 
 
 def _text(path: Path) -> str:
-    check = hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
-    body = read_named(path, limit_bytes=_MAX_KEY_FILE_BYTES + 1, next_step=check)
+    next_step = hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
+    body = read_named(path, limit_bytes=_MAX_KEY_FILE_BYTES + 1, next_step=next_step)
     if len(body) > _MAX_KEY_FILE_BYTES:
         raise _invalid("the file is too large to be a key file", place=str(path))
     return as_utf8(body).decode("utf-8", errors="replace")
@@ -366,30 +365,31 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
             yield number, line.strip()
 
 
-def _invalid(what: str, *, place: str, next_step: str = _CONFIG_NEXT_STEP) -> RecipientInvalid:
-    return RecipientInvalid(what, subject=place, next_step=next_step)
+def _invalid(message: str, *, place: str, next_step: str = _CONFIG_NEXT_STEP) -> RecipientInvalid:
+    return RecipientInvalid(message, subject=place, next_step=next_step)
 
 
 def _without_text(error: Exception) -> Exception:
-    """Return the cause for the chain without its words: a library may quote what it could not parse."""
+    """Return an exception of the same type without the original message, which may contain a private key."""
     return type(error)("the original error message is redacted because it may contain a secret")
 
 
 def encrypt(chunks: Iterator[bytes], write: Write, *, recipients: Sequence[AgeRecipient], program: AgeProgram) -> None:
-    """Push the encrypted form of all chunks to `write`, in pieces of 64 KiB. What either raises passes through.
+    """Encrypt `chunks` and pass the output to `write` in 64 KiB blocks.
 
-    Raises ToolMissing, ToolFailed where a recipient is for `program`.
+    If any recipient requires the `age` program, it is used for all recipients and may raise ToolMissing or ToolFailed.
+    Exceptions from `chunks` and `write` propagate.
     """
     if needs_program(recipients):
         program.encrypt(chunks, write, recipients=[recipient.text for recipient in recipients])
         return
-    failure = _Calls(chunks, write).run("encrypt_io", recipients)
+    failure = _Calls(chunks, write).run(pyrage.encrypt_io, recipients)
     if failure is not None:
         raise EtcdDrError(f"age encryption failed: {failure}") from failure
 
 
 def needs_program(keys: Iterable[AgeRecipient | AgeIdentity]) -> bool:
-    """Tell whether any of these keys is for the stock program."""
+    """Return whether any of the keys requires the `age` program."""
     return any(isinstance(key.handle, KeyOfProgram) for key in keys)
 
 
@@ -402,36 +402,37 @@ def decrypt(
     encrypted_to: Sequence[str],
     subject: str,
 ) -> None:
-    """Push the plain form of all chunks to `write`, in pieces of 8 KiB; armored input is recognised.
+    """Decrypt binary or ASCII-armored `chunks`, and pass the output to `write` in 8 KiB blocks.
 
-    `encrypted_to` are the recipients as far as they are known, for errors. Raises DecryptionFailed, SnapshotDamaged,
-    UnsupportedFormat (encrypted with a passphrase), and ToolMissing or ToolFailed where only an identity for `program`
-    is left. What `chunks` or `write` raise passes through.
+    `encrypted_to` lists the file's known recipients for error messages.
+
+    Raises DecryptionFailed if no identity matches, SnapshotDamaged if the data is corrupt, and UnsupportedFormat if the
+    file requires a passphrase. Exceptions from `program`, `chunks` and `write` propagate.
     """
-    of_program = [identity.handle.text for identity in identities if isinstance(identity.handle, KeyOfProgram)]
-    of_library = [identity for identity in identities if not isinstance(identity.handle, KeyOfProgram)]
+    external_identities = [identity.handle.text for identity in identities if isinstance(identity.handle, KeyOfProgram)]
+    pyrage_identities = [identity for identity in identities if not isinstance(identity.handle, KeyOfProgram)]
     failure: Exception | None = None
-    if of_library:
-        calls = _Calls(chunks, write, may_begin_again=bool(of_program))
-        failure = calls.run("decrypt_io", of_library)
+    if pyrage_identities:
+        streams = _Calls(chunks, write, may_begin_again=bool(external_identities))
+        failure = streams.run(pyrage.decrypt_io, pyrage_identities)
         if failure is None:
             return
         if _NO_KEY_MATCHES not in str(failure):
             raise broken_envelope(subject, "age", failure) from failure
-        if _is_for_a_passphrase(calls.head):
+        if _is_for_a_passphrase(streams.head):
             raise _needs_passphrase(subject) from failure
-        chunks = calls.from_the_beginning()
-    if of_program:
+        chunks = streams.from_the_beginning()
+    if external_identities:
         try:
-            program.decrypt(chunks, write, identities=of_program, subject=subject)
+            program.decrypt(chunks, write, identities=external_identities, subject=subject)
         except NothingMatches as error:
             failure = error
         else:
             return
     target = recipients_text(encrypted_to)
-    at_hand = ", ".join(dict.fromkeys(identity.recipient for identity in identities))
+    available_keys = ", ".join(dict.fromkeys(identity.recipient for identity in identities))
     raise DecryptionFailed(
-        f"no age identity matches: the file is encrypted to {target} (available keys: {at_hand})",
+        f"no age identity matches: the file is encrypted to {target} (available keys: {available_keys})",
         subject=subject,
         next_step=hint(
             "Use --identity FILE or encryption.identity_files to specify the identity file for one of the file's "
@@ -440,21 +441,24 @@ def decrypt(
             ShellCommand("etcd-dr snapshot verify SNAPSHOT"),
             "If the key is lost, see `etcd-dr docs recover-from-a-lost-key`.",
         ),
-        context={"encrypted_to": target, "identities_of": at_hand},
+        context={"encrypted_to": target, "identities_of": available_keys},
     ) from failure
 
 
 def recipients_text(recipients: Sequence[str]) -> str:
-    """Return whom an object is encrypted to, for errors."""
     return ", ".join(recipients) or "unknown recipients"
 
 
 class _Calls:
-    """The reader and the writer as pyrage wants them, with the first exception that one of them raised.
+    """A reader and a writer for pyrage that preserve the exceptions raised in their callbacks.
 
-    The callbacks are generators for one reason: a signal handler runs at the first instruction of whatever Python
-    code comes next. In a function that is before any `try`, and pyrage would swallow the handler's exception (seen
-    each time of 400). A generator goes on in the middle of its `try`.
+    pyrage converts callback exceptions to its own error types. It also ignores a failure of the last write, because a
+    destructor flushes its `BufWriter`. A full disk would then appear to be a successful upload. This class records the
+    first exception, and `run` raises it again.
+
+    The callbacks are generators because a pending signal handler runs at the next Python instruction. In a function,
+    that instruction precedes the `try` block, so the handler's exception would be lost. A generator resumes inside the
+    `try` block.
     """
 
     def __init__(self, chunks: Iterator[bytes], write: Write, *, may_begin_again: bool = False) -> None:
@@ -467,17 +471,17 @@ class _Calls:
         read_calls = self._guard(self._read)
         write_calls = self._guard(self._pass_on)
         self.reader = SimpleNamespace(read=read_calls.send)
-        # `flush()` is a call without an argument, which the guard does not pass on.
+        # `flush()` resumes the generator with None, which the generator ignores.
         self.writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
 
-    def run(self, function: str, keys: Sequence[AgeRecipient | AgeIdentity]) -> Exception | None:
-        """Call a function of pyrage and return its own failure. Raises the first exception of a callback, the same
-        object, if there was one."""
-        import pyrage  # noqa: PLC0415 - heavy, see the package
+    def run(self, function: Callable[..., object], keys: Sequence[AgeRecipient | AgeIdentity]) -> Exception | None:
+        """Call a pyrage streaming function and return its error, or None on success.
 
+        If a callback raised an exception, that exception is raised again instead.
+        """
         failure: Exception | None = None
         try:
-            getattr(pyrage, function)(self.reader, self.writer, [key.handle for key in keys])
+            function(self.reader, self.writer, [key.handle for key in keys])
         except (pyrage.EncryptError, pyrage.DecryptError, OSError) as error:
             failure = error
         if self._failures:
@@ -485,7 +489,7 @@ class _Calls:
         return failure
 
     def from_the_beginning(self) -> Iterator[bytes]:
-        """Yield all chunks once more, after a run that opened nothing: it has read little more than the header."""
+        """Yield the input from the start after no identity matched. Little more than the header is buffered."""
         yield from self._beginning or ()
         yield bytes(self._rest)
         yield from self._chunks
@@ -496,13 +500,13 @@ class _Calls:
             if chunk is None:
                 return b""
             self._rest = memoryview(chunk)
-        taken = bytes(self._rest[:count])
+        data = bytes(self._rest[:count])
         self._rest = self._rest[count:]
         if len(self.head) < _HEAD_BYTES:
-            self.head += taken[:_HEAD_BYTES]
+            self.head += data[:_HEAD_BYTES]
         if self._beginning is not None:
-            self._beginning.append(taken)
-        return taken
+            self._beginning.append(data)
+        return data
 
     def _pass_on(self, data: bytes) -> int:
         self._beginning = None
@@ -510,17 +514,17 @@ class _Calls:
         return len(data)
 
     def _guard(self, function: Callable[[Any], object]) -> Generator[object, Any, None]:
-        calls = self._run(function)
-        next(calls)
-        return calls
+        generator = self._run(function)
+        next(generator)
+        return generator
 
     def _run(self, function: Callable[[Any], object]) -> Generator[object, Any, None]:
-        answer: object = None
+        result: object = None
         try:
             while True:
-                argument = yield answer
+                argument = yield result
                 if argument is not None:
-                    answer = function(argument)
+                    result = function(argument)
         except GeneratorExit:
             raise
         except BaseException as error:

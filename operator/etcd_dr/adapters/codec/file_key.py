@@ -55,7 +55,11 @@ class _Header:
 
 
 def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> bytes:
-    """Return the key of the file that starts with `head`. Raises UnsupportedFormat, SnapshotDamaged."""
+    """Return the file key of the age file that starts with `head`.
+
+    Raises UnsupportedFormat if the file is not in binary age format or no X25519 identity matches, and SnapshotDamaged
+    if the header is invalid.
+    """
     if not head.startswith(_VERSION_LINE):
         raise UnsupportedFormat(
             "cannot extract the age file key: the snapshot is not in binary age format (it may be ASCII-armored)",

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from etcd_dr.adapters.codec.age import (
-    broken_envelope,
-)
+import zstandard
+
+from etcd_dr.adapters.codec.age import broken_envelope
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, UnsupportedFormat
@@ -24,19 +24,19 @@ from etcd_dr.hints import ShellCommand, hint
 
 _ZSTD_SLICE_BYTES = 4096
 _ANSWER_BYTES = 1 << 20
-_ZSTD_WINDOW_BYTES = 128 << 20  # what the stock program decodes without --long as well
+_ZSTD_WINDOW_BYTES = 128 << 20  # the limit of the zstd program without --long
 _XZ_MEMORY_BYTES = 256 << 20
 _ZLIB_FORMS = {"gzip": 31, "zlib": 15, "deflate": -15}
-"""What zlib's `wbits` says of each."""
+"""The zlib `wbits` value for each format."""
 _AROUND = frozenset({"zip", "tar", "padded", "framed"})
 UNPACKED = _AROUND | {"zstd", "gzip", "zlib", "bzip2", "xz"}
-"""The names of the stages that `unpacker` undoes."""
+"""The stage names that `make_unpacker` supports."""
 
 
 class Unpacker:
-    """One layer being undone, with an object of the standard library's: they all bound what one call returns.
+    """Decompresses a stream incrementally with a zlib, bz2 or lzma decompressor.
 
-    `feed` and `finish` raise SnapshotDamaged or UnsupportedFormat.
+    `feed` and `finish` raise SnapshotDamaged or UnsupportedFormat if the input cannot be decompressed.
     """
 
     def __init__(self, subject: str, name: str, make: Callable[[], Any], errors: tuple[type[Exception], ...]) -> None:
@@ -45,7 +45,7 @@ class Unpacker:
         self._make = make
         self._errors = errors
         self._current = make()
-        self._is_between = False  # a whole member has ended and nothing followed yet
+        self._is_between = False  # True after a complete frame, until the next frame starts
         self._members = 0
 
     def feed(self, data: bytes | memoryview) -> Iterator[bytes]:
@@ -63,7 +63,7 @@ class Unpacker:
             data = self._without_padding(self._current.unused_data)
 
     def _without_padding(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Return what follows the end without what tapes, `dd` and editors fill up with; no member begins so."""
+        """Strip the padding that tape drives, `dd` and editors append. No valid frame starts with these bytes."""
         return bytes(data).lstrip(b"\0\t\n\r\x1a ")
 
     def finish(self) -> None:
@@ -71,27 +71,30 @@ class Unpacker:
             raise broken_envelope(self._subject, self._name, "unexpected end of file")
 
     def _drain(self, data: bytes | memoryview) -> Iterator[bytes]:
-        """Yield everything that `data` stands for up to the end of the member."""
+        """Yield the decompressed data, stopping at the end of the current frame."""
         while True:
-            plain = self._decompress(data, _ANSWER_BYTES)
-            if plain:
-                yield plain
+            output = self._decompress(data, _ANSWER_BYTES)
+            if output:
+                yield output
             data = getattr(self._current, "unconsumed_tail", b"")
-            if self._current.eof or not self._has_more(plain):
+            if self._current.eof or not self._has_more(output):
                 return
 
     def _decompress(self, *arguments: object) -> bytes:
         try:
-            plain: bytes = self._current.decompress(*arguments)
+            output: bytes = self._current.decompress(*arguments)
         except self._errors as error:
             raise self._translated(error) from error
-        return plain
+        return output
 
-    def _has_more(self, plain: bytes) -> bool:
-        """Tell whether the last data stand for more: bz2 and lzma keep them, zlib hands back what it did not see."""
+    def _has_more(self, output: bytes) -> bool:
+        """Return whether more output may be pending.
+
+        bz2 and lzma buffer unprocessed input internally, whereas zlib returns it in `unconsumed_tail`.
+        """
         if hasattr(self._current, "needs_input"):
             return not self._current.needs_input
-        return bool(self._current.unconsumed_tail) or len(plain) == _ANSWER_BYTES
+        return bool(self._current.unconsumed_tail) or len(output) == _ANSWER_BYTES
 
     def _translated(self, error: Exception) -> EtcdDrError:
         return broken_envelope(
@@ -100,21 +103,22 @@ class Unpacker:
 
 
 class ZstdUnpacker(Unpacker):
-    """zstandard cannot bound its answers, so it gets small slices."""
+    """Decompresses a zstd stream incrementally.
+
+    zstandard cannot limit the output of a call, so the input is split into 4 KiB slices that expand to at most 128 MiB.
+    """
 
     def __init__(self, subject: str) -> None:
-        import zstandard  # noqa: PLC0415 - heavy, see the package
-
-        library: Any = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_BYTES)
-        super().__init__(subject, "zstd", library.decompressobj, (zstandard.ZstdError,))
+        decompressor: Any = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_BYTES)
+        super().__init__(subject, "zstd", decompressor.decompressobj, (zstandard.ZstdError,))
 
     def feed(self, data: bytes | memoryview) -> Iterator[bytes]:
         view = memoryview(data)
         for start in range(0, len(view), _ZSTD_SLICE_BYTES):
             piece: bytes | memoryview = view[start : start + _ZSTD_SLICE_BYTES]
-            if not self._is_between:  # nearly always: the calls below would take as long as the library
-                if plain := self._decompress(piece):
-                    yield plain
+            if not self._is_between:  # fast path: the generic code would double the time per slice
+                if output := self._decompress(piece):
+                    yield output
                 if not self._current.eof:
                     continue
                 self._is_between = True
@@ -123,15 +127,15 @@ class ZstdUnpacker(Unpacker):
             yield from super().feed(piece)
 
     def _drain(self, data: bytes | memoryview) -> Iterator[bytes]:
-        plain = self._decompress(data)
-        if plain:
-            yield plain
+        output = self._decompress(data)
+        if output:
+            yield output
 
     def _translated(self, error: Exception) -> EtcdDrError:
-        words = str(error).removeprefix("zstd decompressor error: ")
-        if "Unknown frame descriptor" in words and self._members:
+        message = str(error).removeprefix("zstd decompressor error: ")
+        if "Unknown frame descriptor" in message and self._members:
             return super()._translated(error)
-        if "too much memory" in words:
+        if "too much memory" in message:
             return UnsupportedFormat(
                 f"cannot decompress the file: its zstd window is larger than {_ZSTD_WINDOW_BYTES >> 20} MiB",
                 subject=self._subject,
@@ -139,7 +143,7 @@ class ZstdUnpacker(Unpacker):
                     "Decompress the file with zstd first:", ShellCommand("zstd --decompress --long=31 FILE")
                 ),
             )
-        if "Dictionary mismatch" in words:
+        if "Dictionary mismatch" in message:
             return UnsupportedFormat(
                 "cannot decompress the file: it was compressed with a zstd dictionary",
                 subject=self._subject,
@@ -147,30 +151,35 @@ class ZstdUnpacker(Unpacker):
                     "Decompress the file with zstd first:", ShellCommand("zstd --decompress -D DICTIONARY FILE")
                 ),
             )
-        return broken_envelope(self._subject, "zstd", words)
+        return broken_envelope(self._subject, "zstd", message)
 
 
-def _library_for(name: str) -> tuple[Callable[[], Any], tuple[type[Exception], ...]]:
-    """Return what makes an object that unpacks this format, and what such an object raises."""
-    if name == "bzip2":
-        import bz2  # noqa: PLC0415 - rare
+def _make_stdlib_unpacker(subject: str, stage_name: str, compression: str) -> Unpacker:
+    # Python can be built without bz2 and lzma, and the other formats must still work in that case.
+    if compression == "bzip2":
+        import bz2  # noqa: PLC0415
 
-        return bz2.BZ2Decompressor, (OSError, ValueError)
-    if name == "xz":
-        import lzma  # noqa: PLC0415 - rare
+        return Unpacker(subject, stage_name, bz2.BZ2Decompressor, (OSError, ValueError))
+    if compression == "xz":
+        import lzma  # noqa: PLC0415
 
-        return partial(lzma.LZMADecompressor, lzma.FORMAT_XZ, memlimit=_XZ_MEMORY_BYTES), (lzma.LZMAError,)
-    return partial(zlib.decompressobj, wbits=_ZLIB_FORMS[name]), (zlib.error,)
+        make_xz = partial(lzma.LZMADecompressor, lzma.FORMAT_XZ, memlimit=_XZ_MEMORY_BYTES)
+        return Unpacker(subject, stage_name, make_xz, (lzma.LZMAError,))
+    make_zlib = partial(zlib.decompressobj, wbits=_ZLIB_FORMS[compression])
+    return Unpacker(subject, stage_name, make_zlib, (zlib.error,))
 
 
 class Part:
-    """Takes one file out of what stands around it: `start` and `bytes` of the stage say where it
-    lies, `method` how zip packed it."""
+    """Extracts one file from a streamed archive or other container.
+
+    An archive's index may come last, so the file's location must be known in advance. The stage parameters specify its
+    offset (`start`), its size (`bytes`) and the zip compression method (`method`).
+    """
 
     def __init__(self, subject: str, stage: StageFacts) -> None:
-        said = stage.parameters
-        start = said.get("start")
-        size = said.get("bytes")
+        parameters = stage.parameters
+        start = parameters.get("start")
+        size = parameters.get("bytes")
         if not isinstance(start, int) or not isinstance(size, int) or min(start, size) < 0:
             raise broken_envelope(subject, stage.name, "the offset or size of the snapshot is missing or invalid")
         self._subject = subject
@@ -178,8 +187,8 @@ class Part:
         self._before = start
         self._left = size
         self._inflate: Unpacker | None = None
-        if said.get("method") == "deflate":
-            self._inflate = Unpacker(subject, stage.name, *_library_for("deflate"))
+        if parameters.get("method") == "deflate":
+            self._inflate = _make_stdlib_unpacker(subject, stage.name, "deflate")
 
     def feed(self, data: bytes | memoryview) -> Iterator[bytes]:
         view = memoryview(data)[self._before :]
@@ -203,8 +212,9 @@ class Part:
 
 
 def unpacker(stage: StageFacts, subject: str) -> Unpacker | Part:
-    """Return what undoes a stage, by its name. `subject` is for errors. Raises SnapshotDamaged where
-    its parameters are no such."""
+    """Create the unpacker for an encoding stage. Raises SnapshotDamaged if the stage parameters are invalid."""
     if stage.name in _AROUND:
         return Part(subject, stage)
-    return ZstdUnpacker(subject) if stage.name == "zstd" else Unpacker(subject, stage.name, *_library_for(stage.name))
+    if stage.name == "zstd":
+        return ZstdUnpacker(subject)
+    return _make_stdlib_unpacker(subject, stage.name, stage.name)

@@ -1,20 +1,9 @@
-"""A real etcd cluster on this machine: processes on loopback ports, mutual TLS, everything under one directory.
+"""Run a temporary etcd cluster on this machine, for `etcd-dr demo` and for tests.
 
-What `etcd-dr demo` shows its story on; `single_member` has what a drill and a rehearsal start.
+The members listen only on 127.0.0.1 and use mutual TLS. They exit with the parent process, even if it is killed. Their
+data is not durable.
 
-- Nothing outlives its owner: members end with the process that started them, even when that is killed.
-- Nothing leaves the machine: only 127.0.0.1 is listened on.
-- Not for data that anyone wants to keep: nothing waits for the disk.
-- The directory is the caller's to remove: `pki/`, and `NAME.etcd/` and `NAME.log` for each member.
-  Before that, nothing is deleted but by `wipe`.
-- Ports are chosen anew while the cluster forms, because another process may be faster to take one. After that a member
-  keeps them over restarts, and its data; what it starts as (`MemberSettings`) may be changed while it is down.
-- Ending a member waits for the process itself, not for its port: etcd lets go of its peers slowly, and a successor that
-  comes too early meets the old member.
-- A process that was started otherwise on the same data directory, as by a recovery, counts as this member's: it is
-  found by its command line once our own has ended.
-- Certificates are ECDSA on P-256: made in milliseconds. Names are localhost, 127.0.0.1 and ::1. Key files are readable
-  by their owner only, and the authority's own key never touches the disk.
+The cluster directory contains `pki/`, and `NAME.etcd/` and `NAME.log` for each member. The caller must remove it.
 """
 
 from __future__ import annotations
@@ -57,7 +46,7 @@ _FORMING_ATTEMPTS = 3
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Where one party's TLS material lies, in PEM: whom it trusts, who it is, and the key that shows it."""
+    """Paths of the PEM files for a TLS client or server."""
 
     ca: Path
     certificate: Path
@@ -65,7 +54,11 @@ class TlsFiles:
 
 
 class LocalAuthority:
-    """A certificate authority that lives as long as this object; `directory` receives all files."""
+    """A temporary certificate authority that writes its certificates to `directory`.
+
+    Keys use ECDSA P-256, which is fast to generate. The CA key is never written to disk, and issued keys are readable
+    only by their owner.
+    """
 
     def __init__(self, directory: Path, *, valid_from: datetime, valid_until: datetime) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -88,15 +81,19 @@ class LocalAuthority:
         valid_from: datetime | None = None,
         valid_until: datetime | None = None,
     ) -> TlsFiles:
-        """Write `NAME.crt` and `NAME.key`, over older ones, each in one step, and return where they are.
+        """Issue a certificate, write it to `NAME.crt` and `NAME.key`, and return the paths.
 
-        `common_name` is what etcd takes for the user where authentication is on; it defaults to `name`. `organization`
-        is what Kubernetes takes for the user's group. With `serves` the certificate is good for servers and clients
-        alike, as etcd's own servers need: they are clients of themselves (gRPC gateway) and of their peers. `addresses`
-        are where it serves beside loopback. Validity defaults to the authority's own. An empty `common_name` is omitted.
+        etcd uses `common_name` as the user name. It defaults to `name`, and is omitted if empty. Kubernetes uses
+        `organization` as the user's group. The validity period defaults to the CA's.
+
+        If `serves` is set, the certificate is also valid for a server on localhost, 127.0.0.1, ::1 and `addresses`.
+        Client authentication is always allowed, because etcd servers connect to their peers and to themselves (gRPC
+        gateway).
         """
         key = ec.generate_private_key(ec.SECP256R1())
-        usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if serves else [])]
+        usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        if serves:
+            usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         names = [] if common_name == "" else [x509.NameAttribute(NameOID.COMMON_NAME, common_name or name)]
         if organization is not None:
             names.append(x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization))
@@ -107,13 +104,13 @@ class LocalAuthority:
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         )
         if serves:
-            served = [x509.IPAddress(ipaddress.ip_address(each)) for each in (*_LOOPBACK, *addresses)]
-            names_served = x509.SubjectAlternativeName([x509.DNSName("localhost"), *served])
-            builder = builder.add_extension(names_served, critical=False)
+            ip_addresses = [x509.IPAddress(ipaddress.ip_address(address)) for address in (*_LOOPBACK, *addresses)]
+            alternative_names = x509.SubjectAlternativeName([x509.DNSName("localhost"), *ip_addresses])
+            builder = builder.add_extension(alternative_names, critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
 
         files = TlsFiles(self.ca, self._directory / f"{name}.crt", self._directory / f"{name}.key")
-        # Each in one step: etcd reads certificates anew for each connection and must never see half of one.
+        # Replace each file atomically, because etcd reloads the certificate for every connection.
         put_over(
             files.key,
             key.private_bytes(
@@ -160,7 +157,7 @@ class LocalAuthority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(valid_from or self.valid_from)
             .not_valid_after(valid_until or self.valid_until)
-            # Python 3.13 verifies strictly (RFC 5280) and refuses chains without key identifiers.
+            # Python 3.13 enforces RFC 5280 and rejects chains without key identifiers.
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
@@ -168,9 +165,10 @@ class LocalAuthority:
 
 @dataclass(frozen=True, slots=True)
 class MemberSettings:
-    """All that a member is started with. `initial_cluster` maps names to peer URLs, this member's included.
+    """The startup settings of a local etcd member.
 
-    `flags` come last on the command line, so they win over what is set here.
+    `initial_cluster` maps the names of all members to their peer URLs. `flags` are appended to the command line, so
+    they override the other settings.
     """
 
     name: str
@@ -193,7 +191,6 @@ class MemberSettings:
         return f"https://127.0.0.1:{self.peer_port}"
 
     def command_line(self, etcd: Path) -> list[str]:
-        """Return the program with its arguments."""
         initial_cluster = ",".join(f"{name}={url}" for name, url in self.initial_cluster.items())
         return [
             str(etcd),
@@ -220,15 +217,18 @@ class MemberSettings:
 
 
 def hasty_flags(version: EtcdVersion) -> tuple[str, ...]:
-    """Return etcd's flags for members that live for minutes: they elect sooner, and nothing waits for
-    the disk (3.5+)."""
-    # A tenth of a second and a second are etcd's own; half of that still stands a busy machine.
+    """Return etcd flags for a short-lived member: faster elections and, on etcd 3.5 or later, no fsync."""
+    # These values are half of etcd's defaults, which is still reliable on a busy machine.
     elections = ("--heartbeat-interval=50", "--election-timeout=500")
     return (*elections, "--unsafe-no-fsync") if version >= EtcdVersion(3, 5, 0) else elections
 
 
 class EtcdProcess:
-    """A member that may run or not; one owner, not for several threads at once."""
+    """Controls the process of one local etcd member. This class is not thread-safe.
+
+    The member keeps its ports and data across restarts, and `settings` may be changed while it is stopped. If another
+    component, such as a recovery, starts etcd on the same data directory, that process is treated as this member.
+    """
 
     def __init__(
         self,
@@ -260,30 +260,29 @@ class EtcdProcess:
 
     @property
     def pid(self) -> int | None:
-        """The process id while it runs, paused or not."""
+        """The process ID, or None if the member is not running. A paused process counts as running."""
         if self._is_ours_running:
             return self._process.pid if self._process is not None else None
-        with self._successor() as other:
-            return other.pid if other is not None else None
+        with self._successor() as external_process:
+            return external_process.pid if external_process is not None else None
 
     @property
     def is_running(self) -> bool:
         return self.pid is not None
 
     def describe(self) -> dict[str, object]:
-        """Return how this member is started, as `node.json` of a local control plane has it
-        (docs/how-to/set-up-node-access.md)."""
+        """Return the content of this member's `node.json` file (docs/how-to/set-up-node-access.md)."""
         command = self.settings.command_line(self.etcd)
         return {"etcd": command, "environment": {}, "log": str(self.log.absolute()), "writers": []}
 
     def start(self) -> None:
-        """Start the process and return at once; `wait_until` says when it is of use. No-op while it runs."""
+        """Start the member if it is not running. Use `wait_until` to wait for it to become ready."""
         if self.is_running:
             return
         self._process = start_child(self.settings.command_line(self.etcd), log=self.log, environ=self._environ)
 
     def is_healthy(self) -> bool:
-        """Whether the member reads with quorum and has no alarm."""
+        """Return whether the member can serve quorum reads and has no active alarm."""
         endpoint = Endpoint(self.endpoint, "127.0.0.1", self.settings.client_port, uses_tls=True)
         context = ssl.create_default_context(cafile=str(self._client_tls.ca))
         context.load_cert_chain(self._client_tls.certificate, self._client_tls.key)
@@ -294,10 +293,10 @@ class EtcdProcess:
             return False
 
     def wait_until(self, is_ready: Callable[[], bool], *, deadline_seconds: float) -> None:
-        """Return when `is_ready` says so, asked again and again.
+        """Poll `is_ready` until it returns True.
 
-        Raises MemberUnreachable when the process ends first, and MemberTimeout when the deadline passes; both carry
-        the end of its log.
+        Raises MemberUnreachable if the process exits, and MemberTimeout if the deadline passes. Both errors include the
+        last lines of the member's log.
         """
         deadline = time.monotonic() + deadline_seconds
         while not is_ready():
@@ -309,30 +308,34 @@ class EtcdProcess:
 
     @property
     def ended_with(self) -> int | None:
-        """The status the process ended with, negative for a signal; None while it runs or before it did."""
+        """The exit status (negative for a signal), or None if the process is running or was never started."""
         return None if self._process is None else self._process.poll()
 
     def kill(self) -> None:
-        """End the process as a power cut would (SIGKILL) and wait for it. No-op when it does not run."""
+        """Send SIGKILL to the member if it is running, and wait for it to exit.
+
+        Waiting only for the port is not enough. etcd closes peer connections slowly, so a replacement could conflict
+        with the old process.
+        """
         if self._process is not None:
             self._process.kill()
             self._process.wait()
-        with self._successor() as other:
-            if other is not None:
-                other.send_signal(signal.SIGKILL)
-                other.wait(_KILL_SECONDS)
+        with self._successor() as external_process:
+            if external_process is not None:
+                external_process.send_signal(signal.SIGKILL)
+                external_process.wait(_KILL_SECONDS)
 
     def wipe(self) -> None:
-        """Kill the process and delete its data directory, as a lost disk would."""
+        """Kill the member and delete its data directory to simulate a disk failure."""
         self.kill()
         shutil.rmtree(self.data_dir, ignore_errors=True)
 
     def log_tail(self, *, lines: int = 20) -> str:
-        """Return the last lines of the member's log, over all its starts."""
+        """Return the last lines of the member's log, which includes earlier runs."""
         return log_tail(self.log, lines=lines)
 
     def _wait_a_moment(self) -> None:
-        """Wait a moment, or until the process ends: then there is nothing left to wait for."""
+        """Sleep for one poll interval. Raises MemberUnreachable if the process exits or was never started."""
         if not self._is_ours_running and self.is_running:
             time.sleep(_LOOK_EVERY_SECONDS)
             return
@@ -350,16 +353,16 @@ class EtcdProcess:
 
     @contextlib.contextmanager
     def _successor(self) -> Iterator[FoundProcess | None]:
-        """Lend the process that was started otherwise on this member's data directory."""
-        other = None if self._is_ours_running else find_process(runs_etcd_on(self.data_dir))
+        """Yield the externally started etcd process that uses this member's data directory, or None."""
+        external_process = None if self._is_ours_running else find_process(runs_etcd_on(self.data_dir))
         try:
-            yield other
+            yield external_process
         finally:
-            if other is not None:
-                other.close()
+            if external_process is not None:
+                external_process.close()
 
-    def _failed(self, kind: type[EtcdError], message: str) -> EtcdError:
-        return kind(
+    def _failed(self, error_type: type[EtcdError], message: str) -> EtcdError:
+        return error_type(
             message,
             subject=self.endpoint,
             next_step=hint("Check the member's log:", ShellCommand(f"tail {shlex.quote(str(self.log))}")),
@@ -368,9 +371,10 @@ class EtcdProcess:
 
 
 class LocalCluster:
-    """A running cluster; `with LocalCluster(...) as cluster:` starts it healthy and kills it at the end.
+    """A local etcd cluster, used as a context manager.
 
-    `flags` are etcd's, added last on every command line.
+    Entering the context starts the members and waits until they are healthy. Leaving it kills them. `flags` are
+    appended to each member's command line.
     """
 
     def __init__(
@@ -390,12 +394,12 @@ class LocalCluster:
         now = datetime.now(UTC)
         self.authority = LocalAuthority(
             directory / "pki",
-            valid_from=now - timedelta(hours=1),  # the clocks of one machine may still step back
+            valid_from=now - timedelta(hours=1),  # the system clock may be set back
             valid_until=now + valid_for,
         )
         self._server_tls = self.authority.issue("server")
         self._peer_tls = self.authority.issue("peer")
-        # etcd takes the common name for the user where authentication is on, and root is the one that may do all.
+        # If authentication is enabled, etcd uses the common name as the user, and root has full access.
         self.client_tls = self.authority.issue("client", common_name="root", serves=False)
         self._token = secrets.token_hex(6)
 
@@ -407,7 +411,9 @@ class LocalCluster:
             raise
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(
+        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         self.kill()
 
     @property
@@ -415,11 +421,15 @@ class LocalCluster:
         return tuple(member.endpoint for member in self.members)
 
     def member(self, name: str) -> EtcdProcess:
-        """Return the member of that name; raises KeyError when there is none."""
+        """Return the member with the given name. Raises KeyError if it does not exist."""
         return {member.name: member for member in self.members}[name]
 
     def form(self, *, deadline_seconds: float = 60.0) -> None:
-        """Start all members for the first time and wait until each is healthy. Raises as `EtcdProcess.wait_until`."""
+        """Bootstrap the cluster and wait until all members are healthy.
+
+        If another process takes one of the selected ports, the bootstrap is retried with new ports. Raises
+        MemberUnreachable or MemberTimeout if a member fails to start.
+        """
         for attempt in range(1, _FORMING_ATTEMPTS + 1):
             self.members = self._new_members()
             try:
@@ -428,24 +438,25 @@ class LocalCluster:
                 for member in self.members:
                     member.wait_until(member.is_healthy, deadline_seconds=deadline_seconds)
             except MemberUnreachable:
-                lost_a_port = any("address already in use" in member.log_tail() for member in self.members)
+                has_port_conflict = any("address already in use" in member.log_tail() for member in self.members)
                 for member in self.members:
                     member.wipe()
                     member.log.unlink(missing_ok=True)
-                if attempt == _FORMING_ATTEMPTS or not lost_a_port:
+                if attempt == _FORMING_ATTEMPTS or not has_port_conflict:
                     raise
             else:
                 return
 
     def kill(self) -> None:
-        """End every member at once; their data stays."""
+        """Kill all members without deleting their data."""
         for member in self.members:
             member.kill()
 
     def describe_nodes(self, root: Path) -> Path:
-        """Write `root/NAME/node.json` for every member, so that a local control plane can drive them; return `root`.
+        """Write `root/NAME/node.json` for each member, and return `root`.
 
-        Processes that it starts are this cluster's as much as those before: `kill` ends them too.
+        The local platform adapter uses these files to control the members. `kill` also stops the processes that it
+        starts.
         """
         for member in self.members:
             node = root / member.name
@@ -456,8 +467,8 @@ class LocalCluster:
     def _new_members(self) -> list[EtcdProcess]:
         ports = iter(free_ports(2 * len(self._names)))
         settings = [self._settings(name, next(ports), next(ports)) for name in self._names]
-        initial_cluster = {each.name: each.peer_url for each in settings}
-        return [self._process(replace(each, initial_cluster=initial_cluster)) for each in settings]
+        initial_cluster = {member.name: member.peer_url for member in settings}
+        return [self._process(replace(member, initial_cluster=initial_cluster)) for member in settings]
 
     def _settings(self, name: str, client_port: int, peer_port: int) -> MemberSettings:
         return MemberSettings(

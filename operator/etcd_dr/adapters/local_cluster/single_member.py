@@ -1,18 +1,7 @@
-"""A single etcd on data that is no longer anybody's: restored for a drill, or copied to rehearse an upgrade.
+"""Run a temporary etcd member on a copy of a cluster's data, for drills and upgrade rehearsals.
 
-A drill starts a member on a restored data directory:
-- It listens on loopback only, with certificates that live as long as it does; its client certificate is root's, because
-  a snapshot of a cluster with authentication brings its users along.
-- It has no peers, and no other cluster has the token of its restore, so it can never meet the cluster it came from.
-- Nothing waits for the disk (--unsafe-no-fsync, etcd 3.5+): what it writes is thrown away.
-- It is spoken to over gRPC by whatever `connect` makes; this module only waits until it serves.
-
-A rehearsal starts etcd on the copy of a member, in a network namespace that has a loopback device and nothing else:
-- The namespace is made in the child, before etcd takes its place: there is no moment at which that etcd has another
-  network. Where the kernel refuses one, the child ends.
-- Without root it is made together with a user namespace (user_namespaces(7)), which some
-  distributions and containers forbid.
-- etcd tells how far it is over a Unix socket, which belongs to the file system and not to the network.
+The member must never be able to contact the original cluster. Its keys and logs are stored next to the data directory,
+and are deleted when it stops.
 """
 
 from __future__ import annotations
@@ -46,7 +35,7 @@ from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
 from etcd_dr.ports.machine import EtcdProgram, EtcdPrograms, RunningMember, StartProgress
 
 Connect = Callable[[str, TlsFiles], tuple[EtcdMember, EtcdAdmin]]
-"""Makes both connections to one endpoint with these files."""
+"""A function that creates the member and admin gRPC clients for an endpoint."""
 
 _PORT_ATTEMPTS = 3
 _PORT_IS_TAKEN = "address already in use"
@@ -66,20 +55,27 @@ _ENDING_SECONDS = 20.0
 
 @contextmanager
 def _beside(data_dir: Path, clock: Clock) -> Iterator[tuple[Path, LocalAuthority]]:
-    """Lend a directory for keys and logs beside the data, and an authority that lives as long as it."""
-    beside = data_dir.with_name(f"{data_dir.name}.run")
+    """Yield a temporary directory next to `data_dir` for keys and logs, together with a temporary CA."""
+    runtime_dir = data_dir.with_name(f"{data_dir.name}.run")
     now = clock.now()
-    beside.mkdir(mode=0o700)
+    runtime_dir.mkdir(mode=0o700)
     try:
-        yield beside, LocalAuthority(beside / "pki", valid_from=now - timedelta(hours=1), valid_until=now + _VALID_FOR)
+        yield (
+            runtime_dir,
+            LocalAuthority(runtime_dir / "pki", valid_from=now - timedelta(hours=1), valid_until=now + _VALID_FOR),
+        )
     finally:
-        shutil.rmtree(beside, ignore_errors=True)
+        shutil.rmtree(runtime_dir, ignore_errors=True)
 
 
 class ThrowawayMembers:
-    """Implements ports.machine.MemberHost. Keys and log lie beside the data directory until it is left."""
+    """Runs a temporary etcd member on a restored data directory for a drill. Implements `MemberHost`.
 
-    peer_url = "https://127.0.0.1:2380"  # only a name in the restored member list: nothing dials it
+    The member cannot reach the original cluster, because it has no peers, has a unique cluster token and listens only
+    on loopback. The client connects as root, because the snapshot may have authentication enabled.
+    """
+
+    peer_url = "https://127.0.0.1:2380"  # a placeholder for the restored member list; never contacted
 
     def __init__(self, programs: EtcdPrograms, *, connect: Connect, clock: Clock) -> None:
         self._programs = programs
@@ -94,47 +90,50 @@ class ThrowawayMembers:
         self, data_dir: Path, *, name: str, server: EtcdVersion | None, cancellation: Cancellation, deadline: float
     ) -> Iterator[RunningMember]:
         program = self._program(server)
-        with _beside(data_dir, self._clock) as (beside, authority):
+        with _beside(data_dir, self._clock) as (runtime_dir, authority):
             client_tls = authority.issue("client", common_name="root", serves=False)
             tls = authority.issue("member")
 
-            def process(attempt: int) -> EtcdProcess:
+            def make_process(attempt: int) -> EtcdProcess:
                 return EtcdProcess(
                     _settings(program, data_dir, name=name, tls=tls),
                     etcd=program.path,
-                    log=beside / f"etcd-{attempt}.log",
+                    log=runtime_dir / f"etcd-{attempt}.log",
                     client_tls=client_tls,
                     environ=plain_environment(os.environ),
                 )
 
-            with self._started(process, client_tls, cancellation=cancellation, deadline=deadline) as (member, admin):
+            with self._started(make_process, client_tls, cancellation=cancellation, deadline=deadline) as (
+                member,
+                admin,
+            ):
                 yield RunningMember(member, admin, program.version)
 
     @contextmanager
     def _started(
         self,
-        make: Callable[[int], EtcdProcess],
+        make_process: Callable[[int], EtcdProcess],
         client_tls: TlsFiles,
         *,
         cancellation: Cancellation,
         deadline: float,
     ) -> Iterator[tuple[EtcdMember, EtcdAdmin]]:
-        """Start the process that `make` returns for an attempt, with new ports for each, and lend its connections."""
+        """Start etcd and yield clients for it. After a port conflict, `make_process` is called again for new ports."""
         for attempt in range(1, _PORT_ATTEMPTS + 1):
-            process = make(attempt)
+            process = make_process(attempt)
             try:
                 member, admin = self._connect(process.endpoint, client_tls)
                 with closing(member), closing(admin), cancellation.on_cancel(process.kill):
                     process.start()
-                    if cancellation.is_cancelled:  # the request may have come before there was anything to end
+                    if cancellation.is_cancelled:  # cancellation may have occurred before the process existed
                         process.kill()
                     try:
                         process.wait_until(_serves(process, member), deadline_seconds=deadline)
                     except MemberUnreachable as error:
-                        has_lost_a_port = _PORT_IS_TAKEN in process.log_tail()
-                        if has_lost_a_port and attempt < _PORT_ATTEMPTS:
+                        has_port_conflict = _PORT_IS_TAKEN in process.log_tail()
+                        if has_port_conflict and attempt < _PORT_ATTEMPTS:
                             continue
-                        raise _ended(process, error, cancellation, has_lost_a_port=has_lost_a_port) from error
+                        raise _ended(process, error, cancellation, has_lost_a_port=has_port_conflict) from error
                     yield member, admin
                     return
             finally:
@@ -154,16 +153,19 @@ def _settings(program: EtcdProgram, data_dir: Path, *, name: str, tls: TlsFiles)
         peer_port=peer_port,
         server_tls=tls,
         peer_tls=tls,
-        initial_cluster={name: f"https://127.0.0.1:{peer_port}"},  # not looked at: the directory has members
-        cluster_token="throw-away",  # noqa: S106 - not looked at either; the restore's is in the directory
+        initial_cluster={name: f"https://127.0.0.1:{peer_port}"},  # ignored for an existing data directory
+        cluster_token="throw-away",  # noqa: S106 - ignored for an existing data directory
         flags=(f"--quota-backend-bytes={quota}", *hasty_flags(program.version)),
     )
 
 
 def _serves(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
-    """Return whether it reads with quorum. The port is tried first: a refused gRPC call is slower to come back."""
+    """Return a function that checks whether the member serves linearizable reads.
 
-    def serves() -> bool:
+    The check opens a TCP connection first, because a gRPC call to a closed port is slower to fail.
+    """
+
+    def is_ready() -> bool:
         try:
             with socket.create_connection(("127.0.0.1", process.settings.client_port), timeout=_ASKING_SECONDS):
                 pass
@@ -172,13 +174,13 @@ def _serves(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
             return False
         return True
 
-    return serves
+    return is_ready
 
 
 def _ended(
     process: EtcdProcess, error: MemberUnreachable, cancellation: Cancellation, *, has_lost_a_port: bool
 ) -> Exception:
-    """Return what the end of the process means: it was asked for, this machine caused it, or etcd itself gave up."""
+    """Return the exception that explains why etcd exited before it became ready."""
     if cancellation.is_cancelled:
         return Cancelled(f"the operation was canceled ({cancellation.reason})")
     if has_lost_a_port:
@@ -207,17 +209,21 @@ def _ended(
     )
 
 
-# argv is the program with its arguments. CLONE_NEWNET and CLONE_NEWUSER of sched.h; SIOCSIFFLAGS with IFF_UP and IFF_RUNNING of
-# sockios.h and if.h brings `lo` up. A kernel may give the namespace and refuse what makes it usable: AppArmor does, and it gives none to root
-# without capabilities. That says nothing of the program.
+# This script runs its arguments as a command in a new network namespace. The constants are CLONE_NEWNET and
+# CLONE_NEWUSER (sched.h), and SIOCSIFFLAGS with IFF_UP | IFF_RUNNING (sockios.h, if.h) to bring up `lo`. Setup can fail
+# even after unshare succeeds, for example under AppArmor or as root without capabilities. A dedicated exit status
+# distinguishes these failures from etcd's own.
 _ISOLATE = f"""\
 import ctypes, fcntl, os, socket, struct, sys
-libc, user, group = ctypes.CDLL(None, use_errno=True), os.getuid(), os.getgid()
+libc = ctypes.CDLL(None, use_errno=True)
+user = os.getuid()
+group = os.getgid()
 try:
     if libc.unshare(0x40000000) != 0:
         if libc.unshare(0x40000000 | 0x10000000) != 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        for name, line in (("setgroups", "deny"), ("uid_map", f"{{user}} {{user}} 1"), ("gid_map", f"{{group}} {{group}} 1")):
+        id_maps = [("setgroups", "deny"), ("uid_map", f"{{user}} {{user}} 1"), ("gid_map", f"{{group}} {{group}} 1")]
+        for name, line in id_maps:
             with open(f"/proc/self/{{name}}", "w") as file:
                 file.write(line)
     with socket.socket() as any_socket:
@@ -230,34 +236,41 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 
 class IsolatedEtcds:
-    """Implements ports.machine.IsolatedHost. Keys, log and socket lie beside the data directory."""
+    """Runs etcd in a loopback-only network namespace for an upgrade rehearsal. Implements `IsolatedHost`.
+
+    The child process creates the namespace before it executes etcd, and exits if that fails. Without root, this
+    requires a user namespace (user_namespaces(7)), which some distributions and containers do not allow. Metrics are
+    read over a Unix socket, which is reachable from outside the namespace.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
 
     @contextmanager
     def run(self, program: Path, data_dir: Path, settings: WrittenSettings, *, forces: bool) -> Iterator[_IsolatedEtcd]:
-        program, data_dir = program.absolute(), data_dir.absolute()  # it is started in another directory
-        with _beside(data_dir, self._clock) as (beside, authority):
+        # etcd runs in a different working directory.
+        program = program.absolute()
+        data_dir = data_dir.absolute()
+        with _beside(data_dir, self._clock) as (runtime_dir, authority):
             tls = authority.issue("member")
-            stand = Stand(str(data_dir), str(tls.ca), str(tls.certificate), str(tls.key), f"unix://{_SOCKET}")
-            config = beside / "etcd.yaml"
-            start = rehearsed_start(settings, stand, config_path=str(config), forces=forces)
+            paths = Stand(str(data_dir), str(tls.ca), str(tls.certificate), str(tls.key), f"unix://{_SOCKET}")
+            config = runtime_dir / "etcd.yaml"
+            start = rehearsed_start(settings, paths, config_path=str(config), forces=forces)
             if start.config is not None:
                 config.write_text(yaml.safe_dump(start.config))
             command = [sys.executable, "-I", "-S", "-c", _ISOLATE, str(program), *start.arguments]
             environment = {**plain_environment(os.environ), **start.environment}
-            # etcd takes the path of a Unix socket for relative to where it was started.
-            within = ["/bin/sh", "-c", 'cd -- "$1" && shift && exec "$@"', "sh", str(beside), *command]
-            process = start_child(within, beside / "etcd.log", environment)
+            # etcd resolves the Unix socket path relative to its working directory.
+            shell_command = ["/bin/sh", "-c", 'cd -- "$1" && shift && exec "$@"', "sh", str(runtime_dir), *command]
+            process = start_child(shell_command, runtime_dir / "etcd.log", environment)
             try:
-                yield _IsolatedEtcd(process, beside, start.replaced)
+                yield _IsolatedEtcd(process, runtime_dir, start.replaced)
             finally:
                 _end(process)
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
-    """Ask etcd to end, so that its database is whole, and insist."""
+    """Stop etcd gracefully so that its database stays consistent, and kill it if that times out."""
     process.terminate()
     try:
         process.wait(_ENDING_SECONDS)
@@ -267,7 +280,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 
 class _IsolatedEtcd:
-    """Implements ports.machine.IsolatedMember."""
+    """An etcd process in an isolated network namespace. Implements `IsolatedMember`."""
 
     def __init__(self, process: subprocess.Popen[bytes], directory: Path, replaced: Sequence[str]) -> None:
         self._process = process
@@ -302,23 +315,23 @@ class _IsolatedEtcd:
             page = self._metrics()
         except (OSError, http.client.HTTPException):
             return None
-        found: dict[str, int] = {}
+        metrics: dict[str, int] = {}
         version = ""
         for line in page.splitlines():
             name, _, value = line.rpartition(" ")
             if name in _METRICS:
-                found[_METRICS[name]] = int(float(value))
+                metrics[_METRICS[name]] = int(float(value))
             elif name.startswith("etcd_cluster_version{") and float(value):
                 version = name.partition('"')[2].partition('"')[0]
-        if not found.keys() >= {"applied", "committed"}:
+        if not metrics.keys() >= {"applied", "committed"}:
             return None
-        return StartProgress(found["applied"], found["committed"], bool(found.get("has_leader")), version)
+        return StartProgress(metrics["applied"], metrics["committed"], bool(metrics.get("has_leader")), version)
 
     def _metrics(self) -> str:
         connection = http.client.HTTPConnection("localhost", timeout=_ASKING_SECONDS)
         with socket.socket(socket.AF_UNIX) as stream:
             stream.settimeout(_ASKING_SECONDS)
-            # A path of a Unix socket has 107 bytes at most (unix(7)), and one under /proc/self/fd is short.
+            # Connect through /proc/self/fd, because a socket path is limited to 107 bytes (unix(7)).
             directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
             try:
                 stream.connect(f"/proc/self/fd/{directory}/{_SOCKET}")

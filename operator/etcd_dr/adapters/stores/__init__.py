@@ -1,19 +1,17 @@
-"""Where snapshots are kept, one module for each kind of store; and which keys all of them accept and list.
+"""Object store adapters, and the key validation that they share.
 
-The stores know nothing of each other. `wiring.open_store` constructs them.
-One rule for keys, so that a copy from one
-store to another never fails on a name, and so that a name that comes back from a bucket can be joined to a path or
-printed on a terminal without a second thought:
+All stores accept the same keys, so any object can be copied between stores. A valid key is also safe to use in a file
+path and to print on a terminal:
 
-- segments separated by `/`; none is empty (so no leading, trailing or double slash),
-- none begins with a dot: `.` and `..` climb, and hidden names belong to the store itself (`.uploads`, probes) and to
-  the file system (`.nfs…`, `.snapshot`),
-- printable characters only (no control characters, no marks that reorder text),
-- at most 200 bytes a segment and 1024 in all, as UTF-8: S3's limit for a key, and room for a suffix within the
-  255 bytes of a file name.
+- A key consists of non-empty segments separated by `/`.
+- No segment starts with a dot. This prevents path traversal, and reserves hidden names for the store (`.uploads`, probe
+  objects) and the file system (`.nfs*`, `.snapshot`).
+- All characters are printable, which excludes control characters and bidirectional text marks.
+- In UTF-8, a key has at most 1024 bytes, which is the S3 limit. A segment has at most 200 bytes, which leaves space for
+  a suffix in a 255-byte file name.
 
-What others put into a store under other names is not listed; it is theirs. Where we watch their backups (`has_gaps`),
-keys with empty segments are read too: a script that joins `prod/` and `/etcd.db` makes them.
+Listings omit objects with invalid keys. Keys of external backups may have empty segments, because backup scripts often
+join strings such as `prod/` and `/etcd.db`.
 """
 
 from __future__ import annotations
@@ -25,18 +23,20 @@ from etcd_dr.errors import StoreError
 MAX_KEY_BYTES = 1024
 MAX_SEGMENT_BYTES = 200
 _PLAIN_KEY = re.compile(r"\w[\w.-]*(?:/\w[\w.-]*)*", re.ASCII)
-"""What etcd-dr calls its objects, of which a listing has tens of thousands."""
+"""Fast path for the keys that etcd-dr generates. A listing can contain tens of thousands of them."""
 
 
 def is_segment(text: str) -> bool:
-    """Tell whether `text` may stand between two slashes of a key."""
     return (
         text[:1] not in ("", ".") and "/" not in text and text.isprintable() and len(text.encode()) <= MAX_SEGMENT_BYTES
     )
 
 
 def is_key(text: str, *, has_gaps: bool = False) -> bool:
-    """Tell whether `text` is a key by the rule above; `has_gaps`: segments before the last one may be empty."""
+    """Return whether `text` is a valid object key.
+
+    With `allow_empty_segments`, any segment except the last may be empty.
+    """
     if len(text) <= MAX_SEGMENT_BYTES and _PLAIN_KEY.fullmatch(text):
         return True
     *folders, name = text.split("/")
@@ -45,21 +45,21 @@ def is_key(text: str, *, has_gaps: bool = False) -> bool:
 
 
 def checked_key(key: str, *, store: str, has_gaps: bool = False) -> str:
-    """Return `key`. Raises StoreError when it breaks the rule; `store` is the store's URL."""
+    """Return `key` if it is valid, or raise StoreError with the URL `store` as its subject."""
     if not is_key(key, has_gaps=has_gaps):
         raise _refusal(key, store=store)
     return key
 
 
 def checked_prefix(prefix: str, *, store: str) -> str:
-    """Return `prefix`: empty, or the beginning of a key, which may end with a slash. Raises StoreError."""
+    """Return `prefix` if it is empty or a valid key with an optional trailing slash, or raise StoreError."""
     if prefix and not is_key(prefix.removesuffix("/")):
         raise _refusal(prefix, store=store)
     return prefix
 
 
 def checked_folder(prefix: str, *, store: str) -> str:
-    """Return `prefix`: empty, or whole segments with a slash at the end. Raises StoreError."""
+    """Return `prefix` if it is empty or a valid key followed by a slash, or raise StoreError."""
     if prefix and not prefix.endswith("/"):
         raise _refusal(prefix, store=store)
     return checked_prefix(prefix, store=store)

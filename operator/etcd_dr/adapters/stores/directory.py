@@ -1,19 +1,13 @@
-"""Snapshots in a directory: the store that needs nothing, and the one on the NFS share that every site has.
+"""The object store adapter for a local or NFS directory.
 
-- An object appears by link(2) or rename(2) from `.uploads`, in the same file system, after fsync. No lock files, no
-  flock, no O_APPEND: link, rename and fsync are what NFS does reliably.
-- Until then it is a hidden file, `.uploads/<folders of the key>/<name>~<begun at>-<random>`: its name says everything
-  that a sweep needs to know of an upload whose process died.
+An upload is staged at `.uploads/<key>~<start time>-<random>`. The name contains everything that is needed to clean up
+after a crashed process. On commit, the file is synced and then linked or renamed into place. These operations are
+reliable on NFS, unlike lock files, flock and O_APPEND.
 
-Files are reached from the root's descriptor, one segment of the path at a time (`FileTree`):
-- Symbolic links are never followed: a link planted inside the store leads nowhere.
-- Folders are made 0700 and files 0600, whatever the umask allows on top of it.
-- What is new is made durable by fsync of the folder it appeared in.
-- Two processes may clear and fill the same folder at once: making something is retried when its folder vanished.
-- Links, sockets, hidden names, `lost+found` and names that no key has belong to others and are skipped. A folder that
-  cannot be read is an error: an incomplete list must never look like a complete one.
-- Methods raise OSError as the system does; `translating` turns it into an error of ours with a next step. Commands to
-  be pasted quote paths for the shell, because others may write to the directory.
+Listings skip symbolic links, special files, `lost+found` and names that are not valid keys. An unreadable directory
+raises an error, so that a partial listing is never mistaken for a complete one.
+
+Other users may be able to create files in the store, so paths in suggested commands must be shell-quoted.
 """
 
 from __future__ import annotations
@@ -29,7 +23,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from etcd_dr.adapters.stores import checked_folder, checked_key, checked_prefix, is_key, is_segment
 from etcd_dr.domain.layout import parse_time_text, time_text
@@ -55,17 +49,25 @@ from etcd_dr.ports.object_store import (
     UnfinishedUpload,
 )
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # `snapshot list --store DIR` avoids loading the configuration models
     from etcd_dr.config.stores import DirectorySection
 
-_FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
-    (
+
+class _ErrnoMapping(NamedTuple):
+    errnos: set[int]
+    error_type: type[StoreError]
+    message: str
+    next_step: str
+
+
+_FAILURES = (
+    _ErrnoMapping(
         {errno.ENOSPC, errno.EDQUOT, errno.EFBIG},
         StoreFull,
         "not enough disk space",
         hint("Check the free space and free inodes:", ShellCommand("df -h {root}"), ShellCommand("df -i {root}")),
     ),
-    (
+    _ErrnoMapping(
         {errno.EROFS},
         StoreMisconfigured,
         "the file system is mounted read-only",
@@ -75,7 +77,7 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
             ShellCommand("dmesg | tail"),
         ),
     ),
-    (
+    _ErrnoMapping(
         {errno.EACCES, errno.EPERM},
         StoreDenied,
         "cannot access the store directory",
@@ -85,14 +87,14 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
             ShellCommand("ls -ldn {place}"),
         ),
     ),
-    # A network file system whose server is gone (ESTALE: exported anew; ENOTCONN: the FUSE process has died).
-    (
+    # The file server is unavailable. ESTALE follows a re-export, and ENOTCONN means that the FUSE process died.
+    _ErrnoMapping(
         {errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, errno.ECONNREFUSED},
         StoreUnreachable,
         "the file system is not responding",
         hint("Check the mount and its file server:", ShellCommand("findmnt -T {root}")),
     ),
-    (
+    _ErrnoMapping(
         {errno.EXDEV},
         StoreMisconfigured,
         "cannot write objects atomically because the store spans multiple file systems",
@@ -102,7 +104,7 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
             ShellCommand("findmnt -R -T {root}"),
         ),
     ),
-    (
+    _ErrnoMapping(
         {errno.ENOTDIR, errno.ELOOP, errno.EISDIR, errno.EEXIST, errno.ENOTEMPTY},
         StoreMisconfigured,
         "an unexpected file or symbolic link conflicts with the store's directory layout",
@@ -111,20 +113,20 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
             ShellCommand("ls -lR {root}"),
         ),
     ),
-    (
+    _ErrnoMapping(
         set(),
         StoreError,
         "file system error",
         hint("Check the kernel log for device errors:", ShellCommand("dmesg | tail")),
     ),
 )
-"""By the number of the error; the last row is for all others."""
+"""Error translations by errno. The last entry is the fallback."""
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
-_TRIES_AGAINST_CLEARING = 1000  # microseconds each; four busy neighbours were seen to take 16
-Made = TypeVar("Made")
+_TRIES_AGAINST_CLEARING = 1000  # an attempt takes microseconds; four concurrent writers needed up to 16
+T = TypeVar("T")
 CHUNK_BYTES = 1024 * 1024
-# O_NONBLOCK: opening a named pipe must not wait for its other end.
+# O_NONBLOCK prevents open() from blocking on a named pipe.
 _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _NO_HARD_LINKS = {errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
@@ -133,7 +135,11 @@ _HIDDEN_PATH = re.compile(r"\.uploads/(?P<key>.+)~(?P<token>(?P<begun_at>\d{8}T\
 
 
 class FileTree:
-    """The tree below one root. Paths are sequences of segments that were checked before."""
+    """File operations that are confined to a root directory.
+
+    Paths are sequences of validated segments. They are resolved one segment at a time without following symbolic links.
+    New directories have mode 0700 and are synced to disk. Use `translate_errors` to convert OSError to StoreError.
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root.absolute()
@@ -143,46 +149,54 @@ class FileTree:
 
     @contextmanager
     def translating(self, key: str = "") -> Iterator[None]:
-        """Translate every OSError of the block, which is about `key`."""
+        """Convert an OSError raised in the `with` block to a StoreError for `key`."""
         try:
             yield
         except OSError as error:
             raise self.translated(error, key) from error
 
     def translated(self, error: OSError, key: str) -> StoreError:
-        """Return our error for one that was met at `key`. Which ENOENT means a missing object is up to the caller."""
+        """Convert an OSError to a StoreError. The caller must first handle an ENOENT that means a missing object."""
         number = error.errno or 0
-        _, kind, message, next_step = next((row for row in _FAILURES if number in row[0]), _FAILURES[-1])
-        return kind(
-            f"{message}: {error.strerror or error}",
+        mapping = next((mapping for mapping in _FAILURES if number in mapping.errnos), _FAILURES[-1])
+        return mapping.error_type(
+            f"{mapping.message}: {error.strerror or error}",
             subject=self.url(key),
-            next_step=next_step.format(root=quote(str(self.root)), place=quote(str(self.root / key))),
+            next_step=mapping.next_step.format(root=quote(str(self.root)), place=quote(str(self.root / key))),
             context={"errno": errno.errorcode.get(number, str(number))},
         )
 
     @contextmanager
     def opened(self, folders: Sequence[str], *, create: bool = False) -> Iterator[int]:
-        """Lend the descriptor of a folder; the root is the empty path. Raises OSError, or StoreMisconfigured when the
-        root is not there."""
+        """Open a directory and yield its file descriptor. An empty path opens the root.
+
+        Raises StoreMisconfigured if the root does not exist, and OSError for other failures.
+        """
         folder = self._open_root()
         try:
             for segment in folders:
-                deeper = _open_below(folder, segment, create=create)
+                child = _open_below(folder, segment, create=create)
                 os.close(folder)
-                folder = deeper
+                folder = child
             yield folder
         finally:
             os.close(folder)
 
-    def make(self, path: Sequence[str], action: Callable[[int, str], Made]) -> Made:
-        """Return `action(folder, name)` for the last segment of `path`, with the folders above it made."""
+    def make(self, path: Sequence[str], action: Callable[[int, str], T]) -> T:
+        """Create the parent directories of `path`, and return `action(parent_descriptor, name)`.
+
+        The operation is retried if another process removes a parent directory concurrently.
+        """
         for _ in range(_TRIES_AGAINST_CLEARING):
             with contextlib.suppress(FileNotFoundError), self.opened(path[:-1], create=True) as folder:
                 return action(folder, path[-1])
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
 
     def remove(self, path: Sequence[str]) -> None:
-        """Remove a file for good and the folders that it leaves empty. Raises FileNotFoundError."""
+        """Durably delete a file, then remove any empty parent directories.
+
+        Raises FileNotFoundError if it is missing.
+        """
         with self.opened(path[:-1]) as folder:
             os.unlink(path[-1], dir_fd=folder)
             sync_folder(folder)
@@ -190,42 +204,44 @@ class FileTree:
             try:
                 with self.opened(path[: depth - 1]) as folder:
                     os.rmdir(path[depth - 1], dir_fd=folder)
-            except OSError:  # not empty, gone already, a mount point: all are reasons to leave the rest alone
+            except OSError:  # the directory is not empty, was already removed, or is a mount point
                 return
 
     def walk(self, prefix: str, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        """Yield the files whose path begins with the text `prefix`, in the order of keys."""
-        above = prefix[: prefix.rfind("/") + 1]
+        """Yield the files whose keys start with `prefix`, sorted by key."""
+        parent_prefix = prefix[: prefix.rfind("/") + 1]
         try:
-            with self.opened(above.split("/")[:-1]) as folder:
-                yield from self._below(folder, above, prefix[len(above) :], on_omitted)
+            with self.opened(parent_prefix.split("/")[:-1]) as folder:
+                yield from self._below(folder, parent_prefix, prefix[len(parent_prefix) :], on_omitted)
         except OSError as error:
-            self._raise_unless_gone(error, above)
+            self._raise_unless_gone(error, parent_prefix)
 
-    def _below(self, folder: int, above: str, beginning: str, on_omitted: OnOmitted | None) -> Iterator[StoreEntry]:
+    def _below(
+        self, folder: int, parent_prefix: str, name_prefix: str, on_omitted: OnOmitted | None
+    ) -> Iterator[StoreEntry]:
         def omit(name: str) -> None:
-            if on_omitted is not None and name.startswith(beginning):
-                on_omitted(above + name)
+            if on_omitted is not None and name.startswith(name_prefix):
+                on_omitted(parent_prefix + name)
 
-        for name, facts in _entries(folder, omit):
-            if not name.startswith(beginning):
+        for name, file_stat in _entries(folder, omit):
+            if not name.startswith(name_prefix):
                 continue
-            if facts is not None:
-                yield stored_file(above + name, facts)
+            if file_stat is not None:
+                yield stored_file(parent_prefix + name, file_stat)
                 continue
             try:
-                deeper = _open_below(folder, name[:-1], create=False)
+                child = _open_below(folder, name[:-1], create=False)
                 try:
-                    yield from self._below(deeper, above + name, "", on_omitted)
+                    yield from self._below(child, parent_prefix + name, "", on_omitted)
                 finally:
-                    os.close(deeper)
+                    os.close(child)
             except OSError as error:
-                self._raise_unless_gone(error, above + name)
+                self._raise_unless_gone(error, parent_prefix + name)
 
     def _open_root(self) -> int:
         try:
             return os.open(self.root, _FOLDER)
-        except FileNotFoundError as error:  # never made by us: it may be a mount that did not come up
+        except FileNotFoundError as error:  # do not create the root, because a mount may have failed
             raise StoreMisconfigured(
                 "the store directory does not exist",
                 subject=f"file://{self.root}",
@@ -245,17 +261,17 @@ class FileTree:
             ) from error
 
     def _raise_unless_gone(self, error: OSError, folder: str) -> None:
-        """Nothing was ever written below a folder that is not there, or the last of it has just been removed."""
+        """Raise a StoreError unless the directory is missing, which only means that it has no objects."""
         if not isinstance(error, FileNotFoundError | NotADirectoryError):
-            raise self.translated(error, folder) from error  # which folder it is helps more than which was asked for
+            raise self.translated(error, folder) from error  # report the failing directory, not the listed prefix
 
 
 def _entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, os.stat_result | None]]:
-    """Return the names in a folder, in the order of keys.
+    """Return a (name, stat result) pair for each directory entry, sorted in key order.
 
-    A folder has None, and its name ends with `/`: that is how it sorts among keys (`a-b` comes before `a/b`).
+    For a subdirectory, the stat result is None and the name has a trailing slash, so that `a-b` sorts before `a/b`.
     """
-    found: list[tuple[str, os.stat_result | None]] = []
+    listing: list[tuple[str, os.stat_result | None]] = []
     with os.scandir(folder) as entries:
         for entry in entries:
             name = entry.name
@@ -264,24 +280,24 @@ def _entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, o
             if not is_segment(name):
                 omit(name)
             elif entry.is_dir(follow_symlinks=False):
-                found.append((f"{name}/", None))
+                listing.append((f"{name}/", None))
             elif entry.is_file(follow_symlinks=False):
                 try:
-                    found.append((name, entry.stat(follow_symlinks=False)))
+                    listing.append((name, entry.stat(follow_symlinks=False)))
                 except FileNotFoundError:
                     continue
             else:
                 omit(name)
-    found.sort()
-    return found
+    listing.sort()
+    return listing
 
 
-def stored_file(key: str, facts: os.stat_result) -> StoreEntry:
-    return StoreEntry(key, facts.st_size, datetime.fromtimestamp(facts.st_mtime_ns / 1e9, UTC))
+def stored_file(key: str, file_stat: os.stat_result) -> StoreEntry:
+    return StoreEntry(key, file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime_ns / 1e9, UTC))
 
 
 def sync_folder(folder: int) -> None:
-    """Make names in a folder durable. Some file systems (FUSE, SMB) have no fsync for folders."""
+    """Sync a directory to disk, unless the file system does not support it (as with some FUSE and SMB mounts)."""
     try:
         os.fsync(folder)
     except OSError as error:
@@ -303,7 +319,7 @@ def _open_below(folder: int, segment: str, *, create: bool) -> int:
 
 
 class DirectoryObjectStore(FileTree):
-    """Keys are paths below the section's. Holds nothing open between calls."""
+    """An object store that saves each object as a file, using the key as its relative path."""
 
     signatures: Signatures = NO_SIGNATURES
 
@@ -358,26 +374,26 @@ class DirectoryObjectStore(FileTree):
         return DirectoryUpload(self, key, token=self._new_token(), has_links=has_links)
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        with self._opened(key) as (descriptor, stored):
-            if stored.size_bytes > limit_bytes:
+        with self._opened(key) as (descriptor, entry):
+            if entry.size_bytes > limit_bytes:
                 raise StoreError(
-                    f"the object is too large ({stored.size_bytes} bytes, expected at most {limit_bytes})",
+                    f"the object is too large ({entry.size_bytes} bytes, expected at most {limit_bytes})",
                     subject=self.url(key),
                     next_step=hint(
                         "etcd-dr did not create this file. Inspect its contents:",
                         ShellCommand(f"head -c 200 {quote(str(self.root / key))}"),
                     ),
                 )
-            return b"".join(self._chunks(descriptor, stored))
+            return b"".join(self._chunks(descriptor, entry))
 
     @contextmanager
     def read(self, key: str) -> Iterator[Iterator[bytes]]:
-        with self._opened(key) as (descriptor, stored):
-            yield self._chunks(descriptor, stored)
+        with self._opened(key) as (descriptor, entry):
+            yield self._chunks(descriptor, entry)
 
     def head(self, key: str) -> StoreEntry:
-        with self._opened(key) as (_, stored):
-            return stored
+        with self._opened(key) as (_, entry):
+            return entry
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         yield from self.walk(checked_prefix(prefix, store=self.url()), on_omitted)
@@ -386,7 +402,7 @@ class DirectoryObjectStore(FileTree):
         checked_folder(prefix, store=self.url())
         try:
             with self.opened(prefix.split("/")[:-1]) as folder:
-                names = [name for name, facts in _entries(folder) if facts is None]
+                names = [name for name, file_stat in _entries(folder) if file_stat is None]
         except OSError as error:
             self._raise_unless_gone(error, prefix)
             return
@@ -401,15 +417,15 @@ class DirectoryObjectStore(FileTree):
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
         checked_prefix(prefix, store=self.url())
         with self.translating(prefix):
-            for found in self.walk(f"{_UPLOADS}/{prefix}"):
-                upload = _parse_hidden_path(found.key)
+            for entry in self.walk(f"{_UPLOADS}/{prefix}"):
+                upload = _parse_hidden_path(entry.key)
                 if upload is not None:
                     yield upload
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
         path = _hidden_path(checked_key(upload.key, store=self.url()), upload.token)
-        ours = _parse_hidden_path("/".join(path))
-        if ours is None or (ours.key, ours.token) != (upload.key, upload.token):
+        parsed = _parse_hidden_path("/".join(path))
+        if parsed is None or (parsed.key, parsed.token) != (upload.key, upload.token):
             raise StoreError(
                 f"invalid upload ID {upload.token[:80]!r} for this store",
                 subject=self.url(upload.key),
@@ -418,31 +434,31 @@ class DirectoryObjectStore(FileTree):
         with self.translating(upload.key), contextlib.suppress(FileNotFoundError):
             self.remove(path)
 
-    def presign(self, key: str, *, seconds: int) -> PresignedUrl:  # noqa: ARG002 - as the contract has it
+    def presign(self, key: str, *, seconds: int) -> PresignedUrl:  # noqa: ARG002 - required by `ObjectStore`
         raise StoreError("a directory store does not support presigned URLs", subject=self.url(key))
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because no files stay open between calls."""
 
     def _new_token(self) -> str:
         return f"{time_text(self._clock.now())}-{self._tokens.token()}"
 
     @contextmanager
     def _opened(self, key: str) -> Iterator[tuple[int, StoreEntry]]:
-        """Lend the descriptor of a regular file. Raises ObjectMissing for anything else."""
-        *above, name = checked_key(key, store=self.url()).split("/")
+        """Yield an object's file descriptor and metadata. Raises ObjectMissing unless it is a regular file."""
+        *parents, name = checked_key(key, store=self.url()).split("/")
         try:
-            with self.opened(above) as folder:
+            with self.opened(parents) as folder:
                 descriptor = os.open(name, _READ, dir_fd=folder)
         except OSError as error:
             if error.errno in {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO}:
                 raise self._missing(key) from error
             raise self.translated(error, key) from error
         try:
-            facts = os.fstat(descriptor)
-            if not stat.S_ISREG(facts.st_mode):
+            file_stat = os.fstat(descriptor)
+            if not stat.S_ISREG(file_stat.st_mode):
                 raise self._missing(key)
-            yield descriptor, stored_file(key, facts)
+            yield descriptor, stored_file(key, file_stat)
         finally:
             os.close(descriptor)
 
@@ -453,30 +469,29 @@ class DirectoryObjectStore(FileTree):
             next_step=hint("List the available snapshots:", ShellCommand("etcd-dr snapshot list")),
         )
 
-    def _chunks(self, descriptor: int, stored: StoreEntry) -> Iterator[bytes]:
-        """Yield exactly as many bytes as `stored` has; a file that shrinks meanwhile is an error,
-        never a short object."""
-        left = stored.size_bytes
-        while left:
-            with self.translating(stored.key):
-                chunk = os.read(descriptor, min(left, CHUNK_BYTES))
+    def _chunks(self, descriptor: int, entry: StoreEntry) -> Iterator[bytes]:
+        """Yield exactly `entry.size_bytes` bytes. Raises StoreError if the file is truncated during the read."""
+        remaining = entry.size_bytes
+        while remaining:
+            with self.translating(entry.key):
+                chunk = os.read(descriptor, min(remaining, CHUNK_BYTES))
             if not chunk:
                 raise StoreError(
-                    f"the file was truncated while it was being read ({count(left, 'byte')} missing)",
-                    subject=self.url(stored.key),
+                    f"the file was truncated while it was being read ({count(remaining, 'byte')} missing)",
+                    subject=self.url(entry.key),
                     next_step="Check whether another process is writing to the store directory, then try again.",
                 )
-            left -= len(chunk)
+            remaining -= len(chunk)
             yield chunk
 
     def _probe(self) -> StoreGuarantees:
-        """Find out whether the file system has hard links: give a hidden file a second hidden name."""
+        """Test whether the file system supports hard links by linking a temporary file."""
         key = f"{self._prefix}/probe".lstrip("/")
         upload = DirectoryUpload(self, key, token=self._new_token(), has_links=True)
-        *above, first = upload.hidden_path
+        *parents, first = upload.hidden_path
         second = _hidden_path(key, self._new_token())[-1]
         try:
-            with self.opened(above) as folder:
+            with self.opened(parents) as folder:
                 os.link(first, second, src_dir_fd=folder, dst_dir_fd=folder, follow_symlinks=False)
                 os.unlink(second, dir_fd=folder)
         except OSError as error:
@@ -500,9 +515,9 @@ class DirectoryObjectStore(FileTree):
 
 
 class DirectoryUpload:
-    """An upload into a directory; its memory is that of one write. The port has the contract.
+    """An unbuffered upload to a directory store.
 
-    `has_links` False means that the file system has no hard links: then `commit` looks first and renames.
+    If the file system has no hard links, `commit` falls back to a non-atomic existence check followed by a rename.
     """
 
     def __init__(self, tree: FileTree, key: str, *, token: str, has_links: bool) -> None:
@@ -511,31 +526,33 @@ class DirectoryUpload:
         self._key = key
         self._has_links = has_links
         with tree.translating(key):
-            self._descriptor = tree.make(self.hidden_path, lambda at, name: os.open(name, _CREATE, 0o600, dir_fd=at))
+            self._descriptor = tree.make(
+                self.hidden_path, lambda folder, name: os.open(name, _CREATE, 0o600, dir_fd=folder)
+            )
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self._need_open()
-        left = memoryview(data).cast("B")
+        remaining = memoryview(data).cast("B")
         with self._tree.translating(self._key):
-            while left:
-                left = left[os.write(self._descriptor, left) :]
+            while remaining:
+                remaining = remaining[os.write(self._descriptor, remaining) :]
 
     def commit(self) -> StoreEntry:
         return self.publish(replace=False)
 
     def publish(self, *, replace: bool) -> StoreEntry:
-        """Put the bytes on the medium, then give them their name. Raises ObjectExists unless `replace`."""
+        """Sync the file and move it into place. Raises ObjectExists if the key is in use and `replace` is False."""
         self._need_open()
         with self._tree.translating(self._key):
             os.fsync(self._descriptor)
-            # The next proof of the object must read it from the medium, not from the cache that wrote it.
+            # Evict the file from the page cache, so that verification reads it from the disk.
             os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-            stored = stored_file(self._key, os.fstat(self._descriptor))
+            entry = stored_file(self._key, os.fstat(self._descriptor))
             self._close()
             self._tree.make(self._key.split("/"), self._rename if replace else self._appear)
-        with contextlib.suppress(OSError):  # the object is there; a hidden name that stays is removed by the sweep
+        with contextlib.suppress(OSError):  # the object is committed, and the sweep removes leftover files
             self._tree.remove(self.hidden_path)
-        return stored
+        return entry
 
     def abort(self) -> None:
         with contextlib.suppress(OSError):
@@ -555,30 +572,30 @@ class DirectoryUpload:
         descriptor = self._descriptor
         self._descriptor = -1
         if descriptor >= 0:
-            os.close(descriptor)  # NFS reports a full disk here at the latest
+            os.close(descriptor)  # NFS may not report a full disk until the file is closed
 
     def _appear(self, folder: int, name: str) -> None:
-        """Give the object its name if that is free. link(2) decides, so that of racing writers one wins."""
+        """Move the file into place without overwriting. With link(2), only one concurrent writer can succeed."""
         if not self._has_links:
             if name in os.listdir(folder):
                 raise self._taken()
             self._rename(folder, name)
             return
-        *above, hidden = self.hidden_path
-        with self._tree.opened(above) as source:
+        *parents, staged_name = self.hidden_path
+        with self._tree.opened(parents) as source:
             try:
-                os.link(hidden, name, src_dir_fd=source, dst_dir_fd=folder, follow_symlinks=False)
+                os.link(staged_name, name, src_dir_fd=source, dst_dir_fd=folder, follow_symlinks=False)
             except FileExistsError as error:
-                # It may be our own link: an NFS server repeats a call whose answer was lost, and says EEXIST.
-                ours = os.stat(hidden, dir_fd=source, follow_symlinks=False)
-                if not os.path.samestat(ours, os.stat(name, dir_fd=folder, follow_symlinks=False)):
+                # If an NFS reply is lost, the retransmitted call fails with EEXIST although the link was created.
+                staged_stat = os.stat(staged_name, dir_fd=source, follow_symlinks=False)
+                if not os.path.samestat(staged_stat, os.stat(name, dir_fd=folder, follow_symlinks=False)):
                     raise self._taken() from error
         sync_folder(folder)
 
     def _rename(self, folder: int, name: str) -> None:
-        *above, hidden = self.hidden_path
-        with self._tree.opened(above) as source:
-            os.rename(hidden, name, src_dir_fd=source, dst_dir_fd=folder)
+        *parents, staged_name = self.hidden_path
+        with self._tree.opened(parents) as source:
+            os.rename(staged_name, name, src_dir_fd=source, dst_dir_fd=folder)
         sync_folder(folder)
 
     def _taken(self) -> ObjectExists:
@@ -597,7 +614,7 @@ def _hidden_path(key: str, token: str) -> tuple[str, ...]:
 
 
 def _parse_hidden_path(path: str) -> UnfinishedUpload | None:
-    """Return the upload that a path below the root belongs to, or None for anything that we would not make."""
+    """Parse the path of a staged upload, or return None if the path has a different format."""
     match = _HIDDEN_PATH.fullmatch(path)
     if match is None or not is_key(match["key"]):
         return None

@@ -1,15 +1,15 @@
-"""Snapshots in a bucket of any store that speaks S3.
+"""The object store adapter for S3 and S3-compatible services.
 
-- Names in the bucket that are no keys of ours belong to others and are left out of every list.
-- Deletion respects Object Lock and versions, and a locked object is reported as refused, never hidden:
-  - Under retention or a legal hold nothing is sent to the store at all: in a bucket with versions S3 would answer a
-    plain delete with success and put a delete marker before the object, which hides it from every reader and frees
-    nothing.
-  - In a bucket with Object Lock the version itself is deleted, and older ones after it. So the store decides on
-    retention, also where these credentials may not see it, and space is freed when retention has ended.
-  - In a bucket with versions and no lock a plain delete leaves a marker: versions are there to be able to go back, and
-    a lifecycle rule (NoncurrentVersionExpiration) decides for how long.
-- Nothing outside this package imports boto3, and what leaves the package is an error of ours.
+Only this package imports boto3, and it translates all boto3 errors to etcd-dr errors.
+
+Deletion depends on Object Lock and versioning:
+
+- For an object under retention or a legal hold, ObjectLocked is raised and no delete request is sent. S3 would accept
+  the request and add a delete marker, which hides the object without freeing space.
+- If the bucket has Object Lock, each version is deleted explicitly, newest first. This frees the space, and the store
+  enforces retention even if the credentials cannot read the lock status.
+- If the bucket has versioning but no Object Lock, deletion adds a delete marker. The object remains recoverable until a
+  NoncurrentVersionExpiration lifecycle rule removes it.
 """
 
 from __future__ import annotations
@@ -61,27 +61,29 @@ _CODES_OF_A_MISSING_RIGHT = {"AccessDenied", "Forbidden", "403"}
 
 
 def _lacks_list(error: StoreError) -> bool:
-    """Tell whether the list is missing or denied as such; unknown keys, or a bucket that is missing,
-    are other faults."""
+    """Return whether a list request failed because it is unsupported or not permitted.
+
+    Returns False for invalid credentials and for a missing bucket.
+    """
     if isinstance(error, StoreDenied):
         return error.context.get("code") in _CODES_OF_A_MISSING_RIGHT
-    is_unknown = isinstance(error, StoreMisconfigured) and error.context.get("status") in STATUSES_OF_REFUSAL
-    return is_unknown or isinstance(error, ObjectMissing)
+    is_unsupported = isinstance(error, StoreMisconfigured) and error.context.get("status") in STATUSES_OF_REFUSAL
+    return is_unsupported or isinstance(error, ObjectMissing)
 
 
 def _is_unsupported(error: StoreError) -> bool:
     """Return whether the store does not implement the request, or has no such configuration."""
-    is_refused = error.context.get("status") in {404, *STATUSES_OF_REFUSAL}
-    return is_refused and not isinstance(error, StoreDenied) and error.context.get("code") != "NoSuchBucket"
+    is_rejected = error.context.get("status") in {404, *STATUSES_OF_REFUSAL}
+    return is_rejected and not isinstance(error, StoreDenied) and error.context.get("code") != "NoSuchBucket"
 
 
 def _ends_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
-    """Tell whether a rule removes all old versions below the folder: one for certain tags or sizes does not."""
+    """Return whether a lifecycle rule expires all noncurrent versions in `folder`, regardless of tags or size."""
     for rule in rules:
-        about = rule.get("Filter", {})
-        prefix = about.get("Prefix", rule.get("Prefix", ""))
-        is_whole = about.keys() <= {"Prefix"} and folder.startswith(prefix)
-        if rule.get("Status") == "Enabled" and "NoncurrentVersionExpiration" in rule and is_whole:
+        rule_filter = rule.get("Filter", {})
+        prefix = rule_filter.get("Prefix", rule.get("Prefix", ""))
+        covers_folder = rule_filter.keys() <= {"Prefix"} and folder.startswith(prefix)
+        if rule.get("Status") == "Enabled" and "NoncurrentVersionExpiration" in rule and covers_folder:
             return True
     return False
 
@@ -95,8 +97,11 @@ def _folder_names(pages: Iterator[BucketAnswer], prefix: str) -> Iterator[str]:
 
 
 class S3ObjectStore(S3BucketWriter):
-    """Keys are keys of the bucket. Opening it reads the files that the section names (ConfigError) and connects to
-    nothing; the store is met at the first call."""
+    """An object store backed by an S3 bucket.
+
+    The constructor reads the configured credential, key and CA files, and raises ConfigError if any is unusable. It
+    does not connect to the store.
+    """
 
     signatures: Signatures = NO_SIGNATURES
     _has_lock: bool | None = None
@@ -104,20 +109,20 @@ class S3ObjectStore(S3BucketWriter):
     _said_unseen = False
 
     def guarantees(self) -> StoreGuarantees:
-        seen = self.conditional_writes()
+        support = self.conditional_writes()
         has_lock = self._has_object_lock()
         lock = "Object Lock is enabled on the bucket" if has_lock else "Object Lock was not detected on the bucket"
         return StoreGuarantees(
-            put_if_absent=seen is ConditionalWrites.HONOURED,
+            put_if_absent=support is ConditionalWrites.HONOURED,
             object_lock=has_lock,
-            detail=f"{seen.value}; {lock}",
-            can_write=seen is not ConditionalWrites.UNKNOWN,
+            detail=f"{support.value}; {lock}",
+            can_write=support is not ConditionalWrites.UNKNOWN,
         )
 
     def advice(self) -> str:
-        """Say so where deleting frees nothing: versions are kept, and no rule of the bucket ends them.
+        """Return a warning if deleted objects are kept indefinitely as noncurrent versions, or an empty string.
 
-        Where the bucket has Object Lock we delete the versions ourselves.
+        Buckets with Object Lock need no warning, because etcd-dr deletes their versions explicitly.
         """
         try:
             keeps_versions = self.call("get_bucket_versioning").get("Status") == "Enabled"
@@ -168,7 +173,10 @@ class S3ObjectStore(S3BucketWriter):
         return tuple(action for rule in rules for action in parse_rule(rule, object_tags=self.section.tags))
 
     def is_versioned(self) -> bool | None:
-        """Only a positive result is cached: versioning can be enabled at any time, but its versions never go away."""
+        """Return whether versioning has ever been enabled, or None if the credentials cannot read the setting.
+
+        Only True is cached, because versioning can be enabled at any time.
+        """
         if not self._is_known_versioned:
             try:
                 self._is_known_versioned = bool(self.call("get_bucket_versioning").get("Status"))
@@ -248,7 +256,7 @@ class S3ObjectStore(S3BucketWriter):
         return stored_object(key, self.facts(self._checked(key)))
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        """Yield the objects in the store's order, which S3 promises to be that of the keys' UTF-8."""
+        """Yield the objects under `prefix`. S3 returns them in UTF-8 byte order of their keys."""
         for page in self._pages("list_objects_v2", checked_prefix(prefix, store=self.url()), _OBJECTS):
             for entry in page.get("Contents", ()):
                 if is_key(entry["Key"], has_gaps=self._has_gaps):
@@ -264,15 +272,15 @@ class S3ObjectStore(S3BucketWriter):
         self._checked(key)
         for _ in range(_MOST_VERSIONS):
             try:
-                facts = self.facts(key)
+                head = self.facts(key)
             except ObjectMissing:
                 return
-            self._need_unlocked(key, facts)
-            version = facts.get("VersionId")
+            self._need_unlocked(key, head)
+            version = head.get("VersionId")
             if not version or version == "null" or not self._has_object_lock():
                 self.call("delete_object", key=key)
                 return
-            self._delete_version(key, version, has_retention="ObjectLockMode" in facts)
+            self._delete_version(key, version, has_retention="ObjectLockMode" in head)
         raise StoreError(
             f"cannot delete the object: it has more than {_MOST_VERSIONS} versions",
             subject=self.url(key),
@@ -281,8 +289,11 @@ class S3ObjectStore(S3BucketWriter):
         )
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        """Yield what the store lists. One that has no such list, or keeps it from these credentials, shows none: that
-        is said once, because snapshots can be deleted all the same."""
+        """Yield the incomplete multipart uploads under `prefix`.
+
+        If listing uploads is unsupported or not permitted, a warning is logged once and nothing is yielded, so that
+        snapshot deletion can continue.
+        """
         pages = self._pages(
             "list_multipart_uploads",
             checked_prefix(prefix, store=self.url()),
@@ -292,14 +303,14 @@ class S3ObjectStore(S3BucketWriter):
             for page in pages:
                 uploads = page.get("Uploads", ())
                 if page.get("IsTruncated") and not (uploads or page.get("NextKeyMarker")):
-                    return  # it is a list of objects, from a store that does not know this request
+                    return  # the store misinterpreted the request and listed objects
                 for entry in uploads:
                     if entry["Key"].startswith(prefix) and is_key(entry["Key"]):
                         yield UnfinishedUpload(key=entry["Key"], token=entry["UploadId"], begun_at=entry["Initiated"])
         except StoreError as error:
             if _lacks_list(error):
                 self._say_that_uploads_are_unseen(error)
-            elif error.context.get("code") != "NoSuchUpload":  # how rclone says that there are none
+            elif error.context.get("code") != "NoSuchUpload":  # rclone's response if there are no uploads
                 raise
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
@@ -310,19 +321,22 @@ class S3ObjectStore(S3BucketWriter):
                 raise
 
     def _pages(
-        self, request: str, prefix: str, following: Mapping[str, str], **parameters: Any
+        self, operation: str, prefix: str, token_fields: Mapping[str, str], **parameters: Any
     ) -> Iterator[BucketAnswer]:
-        """Yield the pages of a list. `following` are the parameters of the next page, by what an answer calls them."""
-        place: dict[str, Any] = {}
+        """Yield each page of a paginated list operation.
+
+        `token_fields` maps each pagination parameter to the response field that contains its next value.
+        """
+        tokens: dict[str, Any] = {}
         while True:
-            page = self.call(request, Prefix=prefix, **parameters, **place)
+            page = self.call(operation, Prefix=prefix, **parameters, **tokens)
             yield page
             if not page.get("IsTruncated"):
                 return
             # S3 rejects an empty VersionIdMarker, and omits it from a page that ends with a common prefix.
-            before = place
-            place = {name: page[field] for name, field in following.items() if page.get(field)}
-            if place == before or not place:
+            previous_tokens = tokens
+            tokens = {name: page[field] for name, field in token_fields.items() if page.get(field)}
+            if tokens == previous_tokens or not tokens:
                 raise StoreError(
                     "the object listing is truncated, but the store returned no new continuation token",
                     subject=self.url(prefix),
@@ -334,9 +348,9 @@ class S3ObjectStore(S3BucketWriter):
 
     def _say_that_uploads_are_unseen(self, error: StoreError) -> None:
         with self._mutex:
-            is_news = not self._said_unseen
+            should_warn = not self._said_unseen
             self._said_unseen = True
-        if is_news:
+        if should_warn:
             self.events.emit(
                 "store.uploads_unseen",
                 level="warning",
@@ -348,24 +362,26 @@ class S3ObjectStore(S3BucketWriter):
             )
 
     def _has_object_lock(self) -> bool:
-        """Tell whether the bucket was made with Object Lock; asked once. Without the right to ask, whether the
-        configuration relies on it."""
+        """Return whether the bucket has Object Lock enabled. The result is cached.
+
+        If access is denied, Object Lock is assumed to be enabled only if the store configuration uses it.
+        """
         with self._mutex:
             if self._has_lock is None:
                 try:
-                    answer = self.call("get_object_lock_configuration")
-                    self._has_lock = answer.get("ObjectLockConfiguration", {}).get("ObjectLockEnabled") == "Enabled"
+                    response = self.call("get_object_lock_configuration")
+                    self._has_lock = response.get("ObjectLockConfiguration", {}).get("ObjectLockEnabled") == "Enabled"
                 except StoreUnreachable:
                     raise
                 except StoreDenied:
                     self._has_lock = self.section.locks_objects
-                except StoreError:  # 404 or 501: no lock configured, or a store that has never heard of it
+                except StoreError:  # 404 or 501: Object Lock is not configured or not supported
                     self._has_lock = False
             return self._has_lock
 
-    def _need_unlocked(self, key: str, facts: BucketAnswer) -> None:
-        until = facts.get("ObjectLockRetainUntilDate")
-        if facts.get("ObjectLockLegalHoldStatus") == "ON":
+    def _need_unlocked(self, key: str, head: BucketAnswer) -> None:
+        until = head.get("ObjectLockRetainUntilDate")
+        if head.get("ObjectLockLegalHoldStatus") == "ON":
             raise ObjectLocked(
                 "the object is under a legal hold",
                 subject=self.url(key),
@@ -380,24 +396,28 @@ class S3ObjectStore(S3BucketWriter):
             )
         if until is not None and until > self.now():
             raise ObjectLocked(
-                f"the object is locked until {until:%Y-%m-%d %H:%M} UTC ({facts.get('ObjectLockMode')} mode)",
+                f"the object is locked until {until:%Y-%m-%d %H:%M} UTC ({head.get('ObjectLockMode')} mode)",
                 subject=self.url(key),
                 next_step="No action is required. The first retention run after the lock expires will delete the "
                 "object.",
-                context={"locked_until": exact_time_document(until), "mode": str(facts.get("ObjectLockMode"))},
+                context={"locked_until": exact_time_document(until), "mode": str(head.get("ObjectLockMode"))},
             )
 
     def _delete_version(self, key: str, version: str, *, has_retention: bool) -> None:
-        """`has_retention` is what HEAD showed, and by our clock has ended: the store's clock may think otherwise."""
+        """Delete one version of an object.
+
+        `has_retention` means that the object has a retention period that has expired according to the local clock. The
+        store's clock may differ, so a denied request then raises ObjectLocked.
+        """
         try:
             self.call("delete_object", key=key, VersionId=version)
-        except StoreDenied as refusal:
+        except StoreDenied as error:
             if not has_retention:
                 raise
             raise ObjectLocked(
-                f"cannot delete the locked object: {refusal.message}",
-                subject=refusal.subject,
+                f"cannot delete the locked object: {error.message}",
+                subject=error.subject,
                 next_step="Wait for the retention period to expire. To let etcd-dr read the lock status, grant "
                 "s3:GetObjectRetention and s3:GetObjectLegalHold to these credentials.",
-                context=refusal.context,
-            ) from refusal
+                context=error.context,
+            ) from error

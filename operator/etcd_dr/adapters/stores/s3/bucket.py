@@ -1,28 +1,17 @@
-"""One bucket, and the only place that calls boto3: every call goes through `call`, so every error is translated, and
-what may pass is tried again.
+"""Low-level access to an S3 bucket, with retries and error translation.
 
-- What every object carries (encryption, lock, class, tags), and what every access to one must say again (SSE-C), is
-  put together here.
-- A download whose connection breaks is resumed behind the last byte received, and only from the same object (If-Match
-  with its ETag). The length announced at first must be reached: a short object is never passed off as whole.
+Every request goes through `S3Bucket.call`, which retries transient failures as follows:
 
-How long a request may be silent, and when it is tried again (`RetryPolicy`):
-- What makes an object is worth waiting for: nothing but the number of tries ends it, whatever time they take. With the
-  default of five the pauses alone are 40 s, so a store that restarts costs no snapshot.
-- Everything else has `call_timeout` for all its tries together, because a person may be waiting. The last one begins
-  near the end of it.
-- An outage is waited out once. When one request has done so in vain, those after it are tried twice until the store
-  answers again: a recovery writes dozens of journal entries, and must not wait 40 s for each.
-- An address at which nothing was ever met (a port that refuses, a name that nobody knows) is probably wrong. Whoever
-  waits for a mere look is told so after three seconds. What saves a snapshot, and the operator, wait as for any outage.
-- The pauses are our own. botocore's five tries are over within a second, and after nine failures its retry quota leaves
-  one try to each request. Requests fail at moments of their own, so there is no random part.
+- Object transfers are limited only by the number of attempts. The default of five attempts includes 40 seconds of
+  backoff, so an upload survives a restart of the store.
+- All other requests must finish within `call_timeout`, including retries, because a user may be waiting.
+- After an outage has exhausted one request's retries, later requests get two attempts until the store responds.
+  Otherwise, a recovery would wait 40 seconds for each of its dozens of journal entries.
+- If the endpoint has never accepted a connection, the address is probably wrong. Interactive read-only commands then
+  fail after three seconds. Snapshot saves and the operator use the normal limits.
 
-Which checksum goes with a body, for the store to compare with what arrived (`Checksums`):
-- What is configured is sent, and nothing else.
-- Where nothing is configured, CRC32C is tried first: the store keeps it with the object. Backblaze B2 and others refuse
-  every header of it; then MD5 is sent, or no checksum at all. What the store took is sent from then on.
-- A refusal counts only when the same request passes with another checksum: most have nothing to do with it.
+botocore's own retries are unsuitable: they finish within a second, and its retry quota disables them after nine
+failures. The backoff needs no jitter, because requests already fail at different times.
 """
 
 from __future__ import annotations
@@ -71,32 +60,35 @@ _GROWTH = 4.0
 _LONGEST_PAUSE_SECONDS = 30.0
 _LEFT_FOR_THE_LAST_TRY = 0.05
 OUTAGE_SECONDS = 30.0
-"""What a request that makes an object survives with the default number of tries, and more."""
+"""Duration after which a failure counts as an outage. With the default settings, uploads retry for longer."""
 _TRIES_AFTER_AN_OUTAGE = 2
 _WRONG_ADDRESS_SECONDS = 3.0
 Parameters = dict[str, Any]
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 KINDS = ("crc32c", "md5", "none")
-"""From the most to the least that a store can do with it."""
+"""Checksum algorithms in order of preference."""
 STATUSES_OF_REFUSAL = {400, 405, 501}
-"""What stores answer to headers that they do not know."""
+"""HTTP status codes that stores return for unsupported headers or requests."""
 BucketAnswer = Mapping[str, Any]
 WRITE_MARK = "etcd-dr-write"
-"""Metadata with a random word per write: it tells our own object from another's when an answer was lost."""
+"""Metadata key for a random write ID, which shows whether a write succeeded if its response was lost."""
 CHUNK_BYTES = 1024 * 1024
 _MAKES_OBJECTS = frozenset({"put_object", "create_multipart_upload", "upload_part", "complete_multipart_upload"})
-"""Requests whose failure would cost what was uploaded before."""
+"""Operations that are retried for longer, because a failure would discard the data uploaded so far."""
 _REFUSALS_OF_A_REGION = frozenset({"InvalidRegionName", "AuthorizationHeaderMalformed", "400"})
-"""HEAD is answered without a code, so that botocore has the status in its place."""
+"""Error codes for a rejected region. HEAD responses have no error code, so botocore reports the HTTP status."""
 _WORTH_A_WORD_SECONDS = 1.0
-"""Pauses longer than this are logged: a user who waits wants to know for what."""
+"""Retry delays longer than this are logged, so that the user knows why the command is waiting."""
 _BREAKS_WITHOUT_PROGRESS = 2
 
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """`silence_seconds` is for one try, `budget_seconds` for all tries of one request; None: they
-    take what they take."""
+    """Timeouts and retry limits for an S3 request.
+
+    `idle_timeout_seconds` applies to each attempt. `budget_seconds` limits the total time of all attempts, and is None
+    if there is no limit.
+    """
 
     silence_seconds: float
     attempts: int
@@ -104,48 +96,54 @@ class RetryPolicy:
 
     @classmethod
     def for_calls(cls, section: S3Section) -> RetryPolicy:
-        """For requests that a healthy store answers at once."""
+        """Return the policy for short requests, such as listings and metadata reads."""
         budget = section.call_timeout.total_seconds()
-        silence = min(section.read_timeout.total_seconds(), budget / _TRIES_WITHIN_A_CALL)
-        return cls(silence, section.attempts, budget)
+        idle_timeout = min(section.read_timeout.total_seconds(), budget / _TRIES_WITHIN_A_CALL)
+        return cls(idle_timeout, section.attempts, budget)
 
     @classmethod
     def for_objects(cls, section: S3Section) -> RetryPolicy:
-        """For what makes an object, and for the bytes of a snapshot on their way back."""
+        """Return the policy for uploads and snapshot downloads."""
         return cls(section.read_timeout.total_seconds(), section.attempts)
 
     def after_an_outage(self) -> RetryPolicy:
-        """Return the policy with a store that was given up."""
+        """Return a copy with fewer attempts, for use while the store is known to be down."""
         return replace(self, attempts=min(self.attempts, _TRIES_AFTER_AN_OUTAGE))
 
     def with_a_wrong_address(self) -> RetryPolicy:
-        """Return the policy with an address at which nothing was met yet."""
+        """Return a copy with a short time limit, for an endpoint that has never accepted a connection."""
         return replace(self, budget_seconds=min(self.budget_seconds or _WRONG_ADDRESS_SECONDS, _WRONG_ADDRESS_SECONDS))
 
     def silence_of_try(self, *, spent_seconds: float) -> float:
-        """Return how long a try may be silent that begins so many seconds after the first one."""
+        """Return the idle timeout for an attempt that starts `elapsed_seconds` after the first attempt."""
         if self.budget_seconds is None:
             return self.silence_seconds
-        least = self.budget_seconds * _LEFT_FOR_THE_LAST_TRY
-        return min(self.silence_seconds, max(self.budget_seconds - spent_seconds, least))
+        minimum = self.budget_seconds * _LEFT_FOR_THE_LAST_TRY
+        return min(self.silence_seconds, max(self.budget_seconds - spent_seconds, minimum))
 
     def pause_after(self, tries: int, *, spent_seconds: float, last_seconds: float) -> float | None:
-        """Return how long to wait before the next try, or None when the last one was the last.
+        """Return the delay in seconds before the next attempt, or None to stop retrying.
 
-        `spent_seconds` is what all tries took, with their pauses, and `last_seconds` what the last one took: the next
-        one is expected to take as long.
+        `elapsed_seconds` includes all attempts and delays so far. The next attempt is assumed to take
+        `last_attempt_seconds`, and the delay is shortened so that it fits within the budget.
         """
         if tries >= self.attempts:
             return None
         pause = min(_FIRST_PAUSE_SECONDS * _GROWTH ** (tries - 1), _LONGEST_PAUSE_SECONDS)
         if self.budget_seconds is None:
             return pause
-        room = self.budget_seconds - spent_seconds - max(last_seconds, self.budget_seconds * _LEFT_FOR_THE_LAST_TRY)
-        return min(pause, room) if room > 0 else None
+        available_seconds = (
+            self.budget_seconds - spent_seconds - max(last_seconds, self.budget_seconds * _LEFT_FOR_THE_LAST_TRY)
+        )
+        return min(pause, available_seconds) if available_seconds > 0 else None
 
 
 class Checksums:
-    """The checksums for one bucket. May be used from several threads."""
+    """Selects the checksum algorithm for uploads to a bucket. This class is thread-safe.
+
+    An explicitly configured algorithm is always used. Otherwise, CRC32C is preferred because the store saves it with
+    the object. Some stores, such as Backblaze B2, reject CRC32C, so the fallbacks are MD5 and then no checksum.
+    """
 
     def __init__(self, section: S3Section, *, events: EventSink) -> None:
         if section.locks_objects and section.checksums == "none":
@@ -161,33 +159,36 @@ class Checksums:
         if "checksums" not in section.model_fields_set:
             self._kinds = KINDS[:-1] if section.locks_objects else KINDS
 
-    def sending(self, request: Callable[[str], Answer]) -> Answer:
-        """Return what `request` returns, which is called with the kind of checksum to send.
+    def sending(self, request: Callable[[str], T]) -> T:
+        """Call `request` with each checksum algorithm until one is accepted, and return the response.
 
-        It is called again with the next kind when the store refuses what it sent. Raises the first refusal when none
-        passes.
+        Most rejections are unrelated to checksums, so an algorithm is dropped for future requests only if a fallback
+        succeeds. Raises the first error if all algorithms fail.
         """
-        refusal: StoreMisconfigured | None = None
-        for number, kind in enumerate(kinds := self._kinds):
+        first_error: StoreMisconfigured | None = None
+        for index, algorithm in enumerate(algorithms := self._kinds):
             try:
-                answer = request(kind)
+                response = request(algorithm)
             except StoreMisconfigured as error:
-                refusal = refusal or error
+                first_error = first_error or error
                 if error.context.get("status") not in STATUSES_OF_REFUSAL:
                     break
                 continue
-            if refusal is not None:
-                self._kinds = kinds[number:]
+            if first_error is not None:
+                self._kinds = algorithms[index:]
                 self._events.emit(
-                    "store.checksums_refused", store=f"s3://{self._section.bucket}/", reason=refusal.message, sent=kind
+                    "store.checksums_refused",
+                    store=f"s3://{self._section.bucket}/",
+                    reason=first_error.message,
+                    sent=algorithm,
                 )
-            return answer
-        raise refusal or AssertionError("the list of checksum algorithms is empty")
+            return response
+        raise first_error or AssertionError("the list of checksum algorithms is empty")
 
 
-def checksum(body: bytes | bytearray, kind: str) -> Parameters:
-    """Return the parameters of a request that carry this kind of checksum of `body`."""
-    match kind:
+def checksum(body: bytes | bytearray, algorithm: str) -> Parameters:
+    """Return the request parameters that contain the checksum of `body`."""
+    match algorithm:
         case "crc32c":
             return {"ChecksumCRC32C": base64.b64encode(crc32c.crc32c(body).to_bytes(4, "big")).decode()}
         case "md5":
@@ -198,9 +199,10 @@ def checksum(body: bytes | bytearray, kind: str) -> Parameters:
 
 
 class S3Bucket:
-    """Calls for one bucket. May be used from several threads, as boto3's clients may.
+    """A thread-safe client for one S3 bucket.
 
-    `pause` waits before a request is tried again, until `cancellation` ends it. `is_awaited`: see `RetryPolicy`.
+    `pause` sleeps between retries and, by default, is interrupted by `cancellation`. Set `is_awaited` for interactive
+    commands, which should fail quickly if the endpoint address is wrong.
     """
 
     def __init__(
@@ -217,7 +219,7 @@ class S3Bucket:
         self.events: EventSink = events or NoEvents()
         self.checksums = Checksums(section, events=self.events)
         self.access: Parameters = {}
-        """What reading an object, or adding a part to it, must say."""
+        """SSE-C parameters, which must accompany every object read and part upload."""
         if section.sse_customer_key_file is not None:
             # botocore adds the MD5 of the key and encodes both (handlers.py, sse_md5).
             key = _read_key(section.sse_customer_key_file)
@@ -226,10 +228,10 @@ class S3Bucket:
         self._cancellation = cancellation or CancellationSwitch()
         self._pause = pause or CancellablePause(self._cancellation)
         self._may_be_wrong = is_awaited
-        """Whether somebody waits, and nothing was ever met at the address."""
+        """True if the command is interactive and the endpoint has not yet accepted a connection."""
         self._is_known_to_exist = False
         self._is_given_up = False
-        """Whether a request waited out an outage in vain, and the store has not answered since."""
+        """True if an outage exhausted a request's retries and the store has not responded since."""
         self.for_calls = RetryPolicy.for_calls(section)
         self.for_objects = RetryPolicy.for_objects(section)
         self._try = threading.local()
@@ -238,23 +240,23 @@ class S3Bucket:
             self._client = build_client(self._session, section)
             self._borrows_region = region_is_borrowed(self._session, section)
         if section.credential_paths and not uses_files(section):
-            named = ", ".join(map(str, section.credential_paths))
+            paths = ", ".join(map(str, section.credential_paths))
             self.events.emit(
                 "store.keys_from_environment",
                 level="warning",
                 store=self.url(),
-                reason=f"credential files not found ({named}), using AWS_ACCESS_KEY_ID from the environment",
+                reason=f"credential files not found ({paths}), using AWS_ACCESS_KEY_ID from the environment",
             )
         self._client.meta.events.register_first("before-call.s3", self._bound_silence)
 
     def _call_with_usual_region(
         self, operation: str, key: str, parameters: Parameters, *, refusal: StoreError
     ) -> BucketAnswer:
-        """Ask once more without the region of the AWS environment, and stay with that unless it is refused as well.
+        """Retry a request with the default signing region, and keep that region unless it is also rejected.
 
-        Cloudflare R2 and Garage know no region of AWS, and a pod of EKS always has one.
+        EKS pods always have an AWS region in their environment, but Cloudflare R2 and Garage reject AWS regions.
         """
-        before = self._client
+        previous_client = self._client
         self._borrows_region = False
         self._client = build_client(self._session, self.section, borrows_region=False)
         self._client.meta.events.register_first("before-call.s3", self._bound_silence)
@@ -263,7 +265,7 @@ class S3Bucket:
         except StoreError as error:
             if error.context.get("code") not in _REFUSALS_OF_A_REGION:
                 raise
-            self._client = before
+            self._client = previous_client
             raise refusal from error
 
     def url(self, key: str = "") -> str:
@@ -281,44 +283,46 @@ class S3Bucket:
         is_over: Callable[[], bool] = lambda: False,
         **parameters: Any,
     ) -> BucketAnswer:
-        """Return the answer of a method of boto3's client; `key` becomes its Key where there is one.
+        """Call the boto3 client method `operation` with retries, and return its response.
 
-        `retry_policy` is that for objects where the request makes one, else that for calls, unless it is given.
-        `is_over` is asked after each failure: a request that is not wanted any more is not tried again.
+        The default `retry_policy` depends on whether the operation is part of an upload. Retries stop as soon as
+        `is_abandoned` returns True.
 
-        Raises Cancelled when a request to stop ends a pause. What is asked after that, to clean up, is tried once and
-        fails with its own error.
+        Raises Cancelled if cancellation interrupts a retry delay. Cleanup requests that are sent after cancellation get
+        one attempt and raise their own errors.
         """
         retry_policy = retry_policy or (self.for_objects if operation in _MAKES_OBJECTS else self.for_calls)
         if self._is_given_up:
             retry_policy = retry_policy.after_an_outage()
-        begun = self._clock.monotonic()
-        for tries in count(1):
-            began = self._clock.monotonic()
-            self._try.silence_seconds = retry_policy.silence_of_try(spent_seconds=began - begun)
+        started_at = self._clock.monotonic()
+        for attempt in count(1):
+            attempt_started_at = self._clock.monotonic()
+            self._try.idle_timeout_seconds = retry_policy.silence_of_try(spent_seconds=attempt_started_at - started_at)
             try:
                 return self._call_once(operation, key, parameters)
             except StoreUnreachable as error:
                 now = self._clock.monotonic()
                 self._may_be_wrong &= error.context.get("error") in NOTHING_MET
-                allowed = retry_policy.with_a_wrong_address() if self._may_be_wrong else retry_policy
-                pause = allowed.pause_after(tries, spent_seconds=now - begun, last_seconds=now - began)
+                effective_policy = retry_policy.with_a_wrong_address() if self._may_be_wrong else retry_policy
+                pause = effective_policy.pause_after(
+                    attempt, spent_seconds=now - started_at, last_seconds=now - attempt_started_at
+                )
                 if pause is None or is_over() or self._cancellation.is_cancelled:
-                    self._is_given_up |= self._may_be_wrong or now - begun > OUTAGE_SECONDS
+                    self._is_given_up |= self._may_be_wrong or now - started_at > OUTAGE_SECONDS
                     raise
                 if pause > _WORTH_A_WORD_SECONDS:
-                    self._say_that_we_wait(error, tries=tries, pause=pause)
+                    self._say_that_we_wait(error, tries=attempt, pause=pause)
                 self._pause(pause)
                 if is_over():
                     raise
         raise AssertionError("unreachable code")
 
     def _call_once(self, operation: str, key: str, parameters: Parameters) -> BucketAnswer:
-        where = {"Key": key} if key else {}
+        location = {"Key": key} if key else {}
         try:
             with self.translating(operation, key=key):
-                answer: BucketAnswer = getattr(self._client, operation)(
-                    Bucket=self.section.bucket, **where, **parameters
+                response: BucketAnswer = getattr(self._client, operation)(
+                    Bucket=self.section.bucket, **location, **parameters
                 )
         except StoreUnreachable:
             raise
@@ -328,7 +332,7 @@ class S3Bucket:
             self._is_given_up = self._may_be_wrong = False
             raise
         self._is_given_up = self._may_be_wrong = False
-        return answer
+        return response
 
     def _say_that_we_wait(self, error: StoreUnreachable, *, tries: int, pause: float) -> None:
         self.events.emit(
@@ -341,31 +345,37 @@ class S3Bucket:
             again_in_seconds=round(pause, 1),
         )
 
-    def _bound_silence(self, context: Parameters, **_rest: object) -> None:
-        """Tell botocore how long this try may be silent (httpsession.py, _get_request_timeout)."""
-        context["read_timeout"] = self._try.silence_seconds
+    def _bound_silence(self, context: Parameters, **_kwargs: object) -> None:
+        """Set the read timeout for the current attempt. See `_get_request_timeout` in botocore/httpsession.py."""
+        context["read_timeout"] = self._try.idle_timeout_seconds
 
     @contextmanager
     def translating(self, operation: str, *, key: str = "") -> Iterator[None]:
-        """Translate what the libraries raise in the block, for `operation` on `key`."""
+        """Convert library exceptions raised in the `with` block to StoreError."""
         try:
             yield
         except LIBRARY_ERRORS as error:
             raise translated(error, section=self.section, operation=operation, key=key, now=self.now()) from error
 
     def facts(self, key: str, *, retry_policy: RetryPolicy | None = None) -> BucketAnswer:
-        """Return HeadObject's answer. HEAD answers 404 for a missing bucket too, so the bucket is asked once."""
+        """Return the HeadObject response for `key`.
+
+        HEAD also returns 404 if the bucket is missing, so the first 404 triggers a check that the bucket exists.
+        """
         try:
             return self.call("head_object", key=key, retry_policy=retry_policy, **self.access)
         except ObjectMissing:
             if not self._is_known_to_exist:
-                with contextlib.suppress(StoreDenied):  # 403 is what an existing bucket says to those without the right
+                with contextlib.suppress(StoreDenied):  # a 403 implies that the bucket exists
                     self.call("head_bucket")
                 self._is_known_to_exist = True
             raise
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
-        """Sign here, and ask the store nothing. The URL ends earlier where the credentials do."""
+        """Create a presigned download URL without contacting the store.
+
+        The URL expires after `seconds` or when the credentials expire, whichever comes first.
+        """
         if self.access:
             raise StoreError(
                 "cannot use a presigned URL with SSE-C: this would expose the encryption key for all snapshots",
@@ -373,25 +383,20 @@ class S3Bucket:
             )
         bundle = self.section.ca_file or os.environ.get("AWS_CA_BUNDLE")
         with self.translating("get_object", key=key):
-            where = {"Bucket": self.section.bucket, "Key": key}
-            url = self._client.generate_presigned_url("get_object", Params=where, ExpiresIn=seconds)
-        body = (
-            read_named(
-                Path(bundle),
-                next_step=hint(
-                    "Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(bundle))}")
-                ),
-            )
-            if bundle
-            else b""
-        )
-        return PresignedUrl(url, body.decode("ascii", errors="ignore"))  # comments may have names in UTF-8
+            location = {"Bucket": self.section.bucket, "Key": key}
+            url = self._client.generate_presigned_url("get_object", Params=location, ExpiresIn=seconds)
+
+        ca_pem = b""
+        if bundle:
+            next_step = hint("Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(bundle))}"))
+            ca_pem = read_named(Path(bundle), next_step=next_step)
+        return PresignedUrl(url, ca_pem.decode("ascii", errors="ignore"))  # PEM comments may contain non-ASCII text
 
     def close(self) -> None:
         self._client.close()
 
     def for_creation(self, *, mark: str) -> Parameters:
-        """Return what a new object is made with; retention counts from now."""
+        """Return the request parameters for creating an object. Any retention period starts now."""
         section = self.section
         parameters = {"Metadata": {WRITE_MARK: mark}, **self.encryption()}
         if section.object_lock_legal_hold:
@@ -406,7 +411,7 @@ class S3Bucket:
         return parameters
 
     def encryption(self) -> Parameters:
-        """Return how a new object is encrypted at rest; a policy may insist on it."""
+        """Return the server-side encryption parameters for a new object."""
         if self.section.sse in (None, "customer"):
             return dict(self.access)
         key_id = self.section.sse_kms_key_id
@@ -443,18 +448,25 @@ def _read_key(path: Path) -> bytes:
     return key
 
 
-def stored_object(key: str, answer: BucketAnswer) -> StoreEntry:
-    """Return what HeadObject told of an object; retention is told to those who may see it."""
+def stored_object(key: str, response: BucketAnswer) -> StoreEntry:
+    """Convert a HeadObject response to a `StoreEntry`.
+
+    `locked_until` is None if the credentials do not allow reading the object's retention.
+    """
     return StoreEntry(
         key=key,
-        size_bytes=answer["ContentLength"],
-        modified_at=answer["LastModified"],
-        locked_until=answer.get("ObjectLockRetainUntilDate"),
+        size_bytes=response["ContentLength"],
+        modified_at=response["LastModified"],
+        locked_until=response.get("ObjectLockRetainUntilDate"),
     )
 
 
 class ObjectReader:
-    """An open object; `close` may be called at any point, and twice. `is_large`: the bytes of a snapshot."""
+    """Downloads an object, and resumes the download if the connection fails.
+
+    Resumed requests use If-Match to detect a replaced object. A truncated download always raises an error. `is_large`
+    selects the retry policy for snapshot data. It is safe to call `close` at any time and more than once.
+    """
 
     def __init__(self, bucket: S3Bucket, key: str, *, is_large: bool, version_id: str | None = None) -> None:
         self._bucket = bucket
@@ -468,27 +480,29 @@ class ObjectReader:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield all bytes in chunks of up to 1 MiB."""
-        breaks = 0
+        failures = 0
         while self._position < self.size_bytes:
             try:
                 chunk = self._read()
             except StoreUnreachable:
-                breaks += 1
-                if breaks > _BREAKS_WITHOUT_PROGRESS or not self._etag:
+                failures += 1
+                if failures > _BREAKS_WITHOUT_PROGRESS or not self._etag:
                     raise
                 self._resume()
                 continue
-            breaks = 0
+            failures = 0
             self._position += len(chunk)
             yield chunk
 
     def close(self) -> None:
-        with contextlib.suppress(*LIBRARY_ERRORS):  # a connection that is thrown away has nothing to report
+        with contextlib.suppress(*LIBRARY_ERRORS):  # the connection is being discarded anyway
             self._answer["Body"].close()
 
-    def _get(self, **part: Any) -> BucketAnswer:
+    def _get(self, **range_parameters: Any) -> BucketAnswer:
         retry_policy = self._bucket.for_objects if self._is_large else None
-        return self._bucket.call("get_object", key=self._key, retry_policy=retry_policy, **part, **self._access)
+        return self._bucket.call(
+            "get_object", key=self._key, retry_policy=retry_policy, **range_parameters, **self._access
+        )
 
     def _read(self) -> bytes:
         with self._bucket.translating("get_object", key=self._key):
@@ -504,17 +518,17 @@ class ObjectReader:
 
     def _resume(self) -> None:
         self.close()
-        wanted = f"bytes={self._position}-{self.size_bytes - 1}"
+        byte_range = f"bytes={self._position}-{self.size_bytes - 1}"
         try:
-            answer = self._get(Range=wanted, IfMatch=self._etag)
-        except ObjectExists as error:  # what 412 means to a put; here the object is no longer the one we began with
+            response = self._get(Range=byte_range, IfMatch=self._etag)
+        except ObjectExists as error:  # here, HTTP 412 means that the ETag has changed
             raise StoreError(
                 "the object was replaced during the download",
                 subject=self._bucket.url(self._key),
                 next_step="Try again, and check whether another client is writing to this bucket.",
             ) from error
-        self._answer = answer
-        if answer.get("ContentRange") != f"bytes {self._position}-{self.size_bytes - 1}/{self.size_bytes}":
+        self._answer = response
+        if response.get("ContentRange") != f"bytes {self._position}-{self.size_bytes - 1}/{self.size_bytes}":
             raise StoreUnreachable(
                 "the connection was lost, and the store does not support resuming a download",
                 subject=self._bucket.url(self._key),

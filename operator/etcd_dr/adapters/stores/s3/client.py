@@ -34,24 +34,24 @@ from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
 REGION_OF_OTHER_STORES = "us-east-1"
-"""What a signature names where nothing is configured; stores other than AWS mostly do not look at it."""
+"""Signing region for a custom endpoint if none is configured. Most stores other than AWS ignore the region."""
 
 
-class Descriptions(Loader):  # type: ignore[misc]  # botocore carries no types
-    """botocore's descriptions of services; to say which there are, its own way opens the folders of all 400."""
+class Descriptions(Loader):  # type: ignore[misc]  # botocore has no type annotations
+    """A botocore model loader that lists the services without opening all 400 service directories."""
 
-    def list_available_services(self, type_name: str) -> list[str]:  # noqa: ARG002 - S3 and STS have every type
-        return [service.name for place in self.search_paths for service in Path(place).glob("*/")]
+    def list_available_services(self, type_name: str) -> list[str]:  # noqa: ARG002 - S3 and STS have all model types
+        return [service.name for directory in self.search_paths for service in Path(directory).glob("*/")]
 
 
 _DESCRIPTIONS = Descriptions()
-"""For all buckets of this process: that of S3 takes a dozen megabytes, and as long to read as many requests."""
+"""The loader is shared by all sessions, because the S3 model is slow to load and uses about 12 MB."""
 
 
 def open_session(section: S3Section) -> Any:
-    """Return what clients of one bucket share.
+    """Create the boto3 session for a bucket.
 
-    botocore reads AWS_DEFAULT_REGION alone; pods and shells mostly have AWS_REGION, which AWS' other tools put first.
+    botocore reads only AWS_DEFAULT_REGION. This function gives precedence to AWS_REGION, as other AWS tools do.
     """
     if uses_files(section):
         session = botocore.session.Session()
@@ -66,57 +66,57 @@ def open_session(section: S3Section) -> Any:
 
 
 def parse_time(text: Any) -> datetime:
-    """Return a time of an answer. botocore's own way tries every format, and takes a third of the time of a listing."""
+    """Parse a timestamp in an S3 response.
+
+    The two common formats have a fast path, because botocore's generic parser takes a third of a listing's time.
+    """
     with suppress(ValueError):
         if str(text).endswith("Z"):
             return datetime.fromisoformat(text)
         if str(text).endswith("GMT"):
             return parsedate_to_datetime(text)
-    told: datetime = parse_timestamp(text)
-    return told
+    timestamp: datetime = parse_timestamp(text)
+    return timestamp
 
 
-def _read_contents(response_dict: dict[str, Any], customized_response_dict: dict[str, Any], **_rest: object) -> None:
-    """Take the objects out of a page of a listing before botocore reads it: its own way takes six times as long.
+def _read_contents(response_dict: dict[str, Any], customized_response_dict: dict[str, Any], **_kwargs: object) -> None:
+    """Parse the objects in a ListObjectsV2 response, six times faster than botocore does.
 
-    What is not as expected is left to it.
+    This `before-parse` hook removes the parsed elements from the body. It leaves unexpected responses unchanged.
     """
     with suppress(ET.ParseError, TypeError, ValueError):
-        page = ET.fromstring(response_dict["body"])  # noqa: S314 - as botocore does; expat bounds entities
-        space = page.tag[: page.tag.find("}") + 1]
-        contents, key, size, modified = (space + name for name in ("Contents", "Key", "Size", "LastModified"))
-        found = [
+        page = ET.fromstring(response_dict["body"])  # noqa: S314 - botocore does the same; expat limits entities
+        namespace = page.tag[: page.tag.find("}") + 1]
+        contents, key, size, modified = (namespace + name for name in ("Contents", "Key", "Size", "LastModified"))
+        objects = [
             {
-                "Key": each.findtext(key, ""),
-                "Size": int(each.findtext(size, "")),
-                "LastModified": parse_time(each.findtext(modified, "")),
+                "Key": element.findtext(key, ""),
+                "Size": int(element.findtext(size, "")),
+                "LastModified": parse_time(element.findtext(modified, "")),
             }
-            for each in page.findall(contents)
+            for element in page.findall(contents)
         ]
-        if found:
-            page[:] = [each for each in page if each.tag != contents]
+        if objects:
+            page[:] = [element for element in page if element.tag != contents]
             response_dict["body"] = ET.tostring(page)
-            customized_response_dict["Contents"] = found
+            customized_response_dict["Contents"] = objects
 
 
 def region_is_borrowed(session: Any, section: S3Section) -> bool:
-    """Tell whether the region of an endpoint of one's own is that of the AWS environment: it may be
-    meant for AWS alone."""
+    """Return whether a custom endpoint inherits a region from the AWS environment, which it may not support."""
     return bool(section.endpoint) and not section.region and session.region_name not in (None, REGION_OF_OTHER_STORES)
 
 
 def build_client(session: Any, section: S3Section, *, borrows_region: bool = True) -> Any:
-    """Return a client of this session that tries each request once.
+    """Create an S3 client with retries disabled.
 
-    The region is the section's, else that of the AWS environment, unless an endpoint of one's own is not to borrow it.
-    Raises ConfigError for files that cannot be used, and whatever boto3 raises for the rest.
+    If `section` has no region, the session's region is used. Set `inherit_region` to False to disable this fallback for
+    a custom endpoint. Raises ConfigError if the CA bundle is unusable. Errors from boto3 are not translated.
     """
     region = section.region or (session.region_name if borrows_region or not section.endpoint else None)
-    # Where the bucket's name goes; for an endpoint of its own, botocore's `auto` always means the path.
-    style = "path" if section.uses_path_style else "virtual" if section.endpoint else "auto"
-    s3: dict[str, object] = {"addressing_style": style}
+    s3: dict[str, object] = {"addressing_style": _addressing_style(section)}
     if section.checksums != "none" and not (section.endpoint or "").startswith("http://"):
-        # TLS and a checksum protect the body: hashing it a second time for the signature only costs CPU.
+        # TLS and the checksum already protect the body, so signing it would waste CPU time.
         s3["payload_signing_enabled"] = False
     client = session.client(
         "s3",
@@ -127,21 +127,28 @@ def build_client(session: Any, section: S3Section, *, borrows_region: bool = Tru
             signature_version="s3v4",
             connect_timeout=section.connect_timeout.total_seconds(),
             read_timeout=section.read_timeout.total_seconds(),
-            retries={"mode": "standard", "total_max_attempts": 1},  # bucket.py has the tries
+            retries={"mode": "standard", "total_max_attempts": 1},
             s3=s3,
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
             max_pool_connections=section.upload_threads + 4,
             tcp_keepalive=True,
-            # botocore would put its own together anew for each request, which takes a tenth of a small one.
+            # By default, botocore rebuilds this string each time, which takes 10% of a small request's time.
             user_agent=f"etcd-dr/{__version__} boto3/{boto3.__version__}",
         ),
     )
-    if ":" in section.bucket:  # TENANT:BUCKET of Ceph, which botocore takes for a mistake
+    if ":" in section.bucket:  # botocore rejects Ceph's TENANT:BUCKET syntax
         client.meta.events.unregister("before-parameter-build.s3", validate_bucket_name)
     client.meta.events.register("before-parse.s3.ListObjectsV2", _read_contents)
     configure_transport(client, section)
     return client
+
+
+def _addressing_style(section: S3Section) -> str:
+    if section.uses_path_style:
+        return "path"
+    # For a custom endpoint, botocore treats "auto" as "path".
+    return "virtual" if section.endpoint else "auto"
 
 
 def _checked_bundle(path: Path) -> str:

@@ -31,13 +31,13 @@ _COMMENT = re.compile(r"\s[#;].*|^[#;](?:\s.*)?$")
 _READS_UNTIL_QUIET = 3
 _Stamp = list[tuple[int, ...]]
 _Keys = tuple[str, str, str | None]
-"""One consistent set of access key, secret key and token; never printed."""
+"""The access key, secret key and optional session token. Never log these values."""
 
 
-class FileCredentials(Credentials):  # type: ignore[misc]  # botocore carries no types
-    """Credentials for botocore's signer, which asks `get_frozen_credentials` once per request.
+class FileCredentials(Credentials):  # type: ignore[misc]  # botocore has no type annotations
+    """Credentials that are reloaded, if necessary, each time botocore signs a request.
 
-    It is also the only provider in botocore's chain: a file that was named must never lose against the environment.
+    The object also acts as the session's only credential provider, so the environment cannot override the files.
     """
 
     METHOD = CANONICAL_NAME = "etcd-dr-files"
@@ -67,8 +67,8 @@ class FileCredentials(Credentials):  # type: ignore[misc]  # botocore carries no
 
 
 def _stamp(section: S3Section) -> _Stamp:
-    facts = [path.stat() for path in section.credential_paths]
-    return [(f.st_dev, f.st_ino, f.st_mtime_ns, f.st_size) for f in facts]
+    stats = [path.stat() for path in section.credential_paths]
+    return [(stat.st_dev, stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in stats]
 
 
 def _read_when_quiet(section: S3Section) -> tuple[_Stamp, _Keys]:
@@ -100,24 +100,26 @@ def _read(section: S3Section) -> _Keys:
         return access, secret, token[0] if token else None
     profile = section.profile or "default"
     values = _values(path, profile)
-    found = [
-        next((values[name] for name in names if values.get(name)), None)
-        for names in (_ACCESS_NAMES, _SECRET_NAMES, _TOKEN_NAMES)
-    ]
-    if not found[0] or not found[1]:
+    access_key = _first_value(values, _ACCESS_NAMES)
+    secret_key = _first_value(values, _SECRET_NAMES)
+    if not access_key or not secret_key:
         raise ConfigError(
             f"the credentials file has no access key or no secret key for profile {profile!r}",
             subject=str(path),
             next_step="Add the lines `aws_access_key_id = …` and `aws_secret_access_key = …`, either under "
             f"[{profile}] or outside any section.",
         )
-    if re.search(r"[\s#;]", found[0]):
+    if re.search(r"[\s#;]", access_key):
         raise ConfigError(
             f"the access key in profile {profile!r} contains whitespace or a comment character",
             subject=str(path),
             next_step="Put only the access key after the equals sign, and move any comment to a separate line.",
         )
-    return found[0], found[1], found[2]
+    return access_key, secret_key, _first_value(values, _TOKEN_NAMES)
+
+
+def _first_value(values: dict[str, str], names: tuple[str, ...]) -> str | None:
+    return next((values[name] for name in names if values.get(name)), None)
 
 
 def _one_value(path: Path) -> str:
@@ -137,7 +139,7 @@ def _one_value(path: Path) -> str:
 
 
 def _values(path: Path, profile: str) -> dict[str, str]:
-    """Return the assignments of the profile, or of the part before any section when there is none of that name."""
+    """Return the settings of `profile`, or the settings outside any section if the file has no such profile."""
     parser = configparser.RawConfigParser(default_section="\0", strict=False)
     # configparser would append an indented line to the previous value.
     lines = [re.sub(r"^\s*(export\s+)?", "", line) for line in as_utf8(path.read_bytes()).decode().splitlines()]
@@ -149,22 +151,22 @@ def _values(path: Path, profile: str) -> dict[str, str]:
             subject=str(path),
             next_step="Write the lines `aws_access_key_id = …` and `aws_secret_access_key = …` to the file.",
         ) from error
-    chosen = profile if parser.has_section(profile) else "\1"
-    return {name: _unquote(value) for name, value in parser.items(chosen)}
+    section_name = profile if parser.has_section(profile) else "\1"
+    return {name: _unquote(value) for name, value in parser.items(section_name)}
 
 
 def _unquote(value: str) -> str:
-    """Return a value without its quotes and trailing comment. As in a shell, a `#` inside a word is part of the word."""
+    """Strip quotes and a trailing comment. As in a shell, a `#` inside a word does not start a comment."""
     if quoted := _QUOTED_VALUE.fullmatch(value):
         return quoted[2]
     return _COMMENT.sub("", value).strip()
 
 
 def uses_files(section: S3Section) -> bool:
-    """Tell whether the keys are those of the files that the section names.
+    """Return whether to use the configured credential files.
 
-    A file that is there always counts. On another machine than the pod that they are mounted in there are none, and the
-    keys of the environment are meant, where they are set.
+    The files take precedence unless none of them exists and AWS_ACCESS_KEY_ID is set. This exception lets users run
+    with the operator's configuration outside its pod.
     """
-    is_there = any(path.exists() for path in section.credential_paths)
-    return bool(section.credential_paths) and (is_there or "AWS_ACCESS_KEY_ID" not in os.environ)
+    any_file_exists = any(path.exists() for path in section.credential_paths)
+    return bool(section.credential_paths) and (any_file_exists or "AWS_ACCESS_KEY_ID" not in os.environ)

@@ -1,11 +1,10 @@
-"""What the answers of S3 stores and the errors of botocore mean: one table, with what to do next.
+"""Translate S3 error responses and botocore exceptions to store errors with hints.
 
-- An answer is known by its S3 error code, else by its HTTP status; anything else by the class that was raised. A test
-  walks all classes of botocore and urllib3 and fails when one is only known as the root, so that an upgrade which
-  brings a new kind of error is noticed.
-- Commands use the stock `aws` client, because it is the second opinion one wants at that moment.
-- A class that is not in the table is taken for its closest known ancestor.
-- What the store said stays in the message, and its code, status and request id in the context.
+A response is classified by its S3 error code, or else by its HTTP status. An exception is classified by its nearest
+base class in the table. A test checks all botocore and urllib3 exception classes, to detect new ones after an upgrade.
+
+The resulting error includes the store's message, error code, status and request ID. Hints use the AWS CLI, so that
+users can check the store independently of etcd-dr.
 """
 
 from __future__ import annotations
@@ -46,21 +45,21 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 
 LIBRARY_ERRORS = (ClientError, BotoCoreError, ResponseParserError, HTTPError, HTTPException, OSError, ValueError)
-"""What a call of the client may raise. ValueError: what botocore raises for an endpoint that is no URL."""
+"""Exceptions that a boto3 call can raise. botocore raises ValueError for an invalid endpoint URL."""
 _BROKEN_LINE = ("EOF occurred", "timed out")
-"""OpenSSL has one class for everything; only its words tell a broken line from a server that cannot be trusted."""
+"""Messages that identify a TLS error as a network failure. Certificate errors have the same exception class."""
 _REFUSED_TUNNEL = "Tunnel connection failed: 40"
-"""What http.client says of a proxy that answers CONNECT with 403 or 407."""
+"""The start of the http.client error message when a proxy rejects CONNECT with status 403 or 407."""
 _WORDS_OF_A_LOCK = re.compile(r"object lock|\bworm\b|retention|legal hold|\blocked\b|\bimmutable\b", re.IGNORECASE)
-"""What a refusal to delete says of a lock in words that are not known."""
+"""Keywords that indicate a lock in the error message of a failed delete request."""
 _NAMES = re.compile(r"arn:\S+|\w+:\w+|'[^']*'|\"[^\"]*\"|\S*/\S*")
-"""Buckets, objects and rights in a message: `arn:aws:s3:::locked-backups/a` says nothing of a lock."""
+"""Resource and permission names to ignore when searching for lock keywords, such as `arn:aws:s3:::locked-backups`."""
 _LOCKED_UNTIL = re.compile(r"until (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d))")
-"""Google Cloud Storage says it in an element of its own, `Details`."""
+"""Matches the expiry time of a lock. Google Cloud Storage reports it in a separate `Details` element."""
 _REGION = re.compile(r"expecting '([a-z0-9-]+)'")
 _LONGEST_REASON = 300
 NOTHING_MET = frozenset({EndpointConnectionError.__name__, ProxyConnectionError.__name__})
-"""What `error` is in the context where a port refused, or a name was not known (botocore/httpsession.py, send)."""
+"""Names of the exceptions for a refused connection or a failed DNS lookup. See `send` in botocore/httpsession.py."""
 Facts = dict[str, str | int]
 _CREATES = {"put_object", "create_multipart_upload"}
 _ENCRYPTION_DEMANDED = (
@@ -83,12 +82,10 @@ _NAME_IN_HOST = (
 
 @dataclass(frozen=True, slots=True)
 class Meaning:
-    """`answers` are error codes and statuses of a store, `raised` names of classes.
+    """Maps a group of S3 failures to an error type, message and hint.
 
-    Placeholders: {reason} what the other side said, {action} the IAM action, {request} the S3 request,
-    {bucket}, {key}, {endpoint},
-    {for_endpoint} as options of the aws command, {restore_request} how the tier is asked, {region} ours and
-    {right_region} the bucket's, {clock} how far clocks differ.
+    `codes` lists S3 error codes and HTTP statuses, and `exception_names` lists exception classes. Both are separated by
+    whitespace. `message` and `next_step` are format strings whose placeholders are filled in by `translate_error`.
     """
 
     kind: type[StoreError]
@@ -215,9 +212,9 @@ MEANINGS = (
         ),
         """NotImplemented MethodNotAllowed InvalidStorageClass InvalidEncryptionAlgorithmError InvalidRequest
         InvalidArgument InvalidTag InvalidBucketState ObjectLockConfigurationNotFoundError InvalidDigest
-        UnsupportedOperation NoSuchObjectLockConfiguration InvalidRetentionPeriod OperationNotSupported InvalidBucketName
-        InvalidURI KeyTooLongError InvalidObjectName EntityTooLarge EntityTooSmall MaxMessageLengthExceeded
-        MissingContentLength 405 411 501""",
+        UnsupportedOperation NoSuchObjectLockConfiguration InvalidRetentionPeriod OperationNotSupported
+        InvalidBucketName InvalidURI KeyTooLongError InvalidObjectName EntityTooLarge EntityTooSmall
+        MaxMessageLengthExceeded MissingContentLength 405 411 501""",
         """BaseEndpointResolverError EndpointProviderError InvalidConfigError ConfigNotFound
         InvalidDNSNameError InvalidHostLabelError InvalidDefaultsMode InvalidEndpointConfigurationError
         InvalidIMDSEndpointError InvalidIMDSEndpointModeError InvalidProxiesConfigError InvalidRetryConfigurationError
@@ -263,7 +260,8 @@ MEANINGS = (
         "the store is full or its quota is exceeded ({reason})",
         "Increase the quota of the bucket or its owner, or free storage space.",
         """QuotaExceeded QuotaExceededException InsufficientStorage InsufficientCapacity XMinioStorageFull
-        XMinioAdminBucketQuotaExceeded StorageQuotaExceeded StorageLimitExceeded ObjectQuotaExceeded TooManyBuckets StorageFull NoSpaceLeft ServiceQuotaExceededException 507""",
+        XMinioAdminBucketQuotaExceeded StorageQuotaExceeded StorageLimitExceeded ObjectQuotaExceeded TooManyBuckets
+        StorageFull NoSpaceLeft ServiceQuotaExceededException 507""",
     ),
     Meaning(
         ObjectMissing,
@@ -373,14 +371,14 @@ MEANINGS = (
         "",
         """MissingDependencyException MD5UnavailableError DataNotFoundError ApiVersionNotFoundError
         AwsChunkedWrapperError MissingParametersError UndefinedModelAttributeError OperationNotPageableError
-        PaginationError UnknownClientMethodError UnseekableStreamError UnsupportedServiceProtocolsError StubResponseError
-        WaiterConfigError WaiterError""",
+        PaginationError UnknownClientMethodError UnseekableStreamError UnsupportedServiceProtocolsError
+        StubResponseError WaiterConfigError WaiterError""",
     ),
 )
-"""The last one is also for everything that is not known."""
+"""All error mappings. The last entry is also the fallback for unknown errors."""
 
-BY_ANSWER = {word: meaning for meaning in MEANINGS for word in meaning.answers.split()}
-BY_CLASS = {name: meaning for meaning in MEANINGS for name in meaning.raised.split()}
+BY_ANSWER = {code: mapping for mapping in MEANINGS for code in mapping.answers.split()}
+BY_CLASS = {name: mapping for mapping in MEANINGS for name in mapping.raised.split()}
 
 
 _ACTIONS = {
@@ -400,7 +398,7 @@ _ACTIONS = {
     "get_bucket_versioning": "s3:GetBucketVersioning",
     "get_bucket_lifecycle_configuration": "s3:GetLifecycleConfiguration",
 }
-"""The right that each call needs, as an IAM policy names it."""
+"""The IAM action that each boto3 operation requires."""
 _KNOWN_BY_WORDS = (
     (re.compile(r"virtual[- ]?(host|style)", re.IGNORECASE), "SecondLevelDomainForbidden"),
     (
@@ -421,13 +419,13 @@ _KNOWN_BY_WORDS = (
         "QuotaExceeded",
     ),
 )
-"""Refusals that every store has a code of its own for, or none: their words, and the answer that they amount to."""
+"""Message patterns for errors that have no standard code, each paired with an equivalent code from the table."""
 
 
 def translated(error: BaseException, *, section: S3Section, operation: str, key: str, now: datetime) -> StoreError:
-    """Return our error for one of LIBRARY_ERRORS, met by `operation` on `key`; `now` is by our clock."""
+    """Convert one of the `LIBRARY_ERRORS` to a StoreError. `now` is the local time, used to report clock skew."""
     action = _ACTIONS.get(operation, "")
-    words = {
+    placeholders = {
         "action": action or "the request",
         "request": f"the {operation.title().replace('_', '')} request" if action else "the S3 request",
         "bucket": section.bucket,
@@ -437,7 +435,7 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
         or os.environ.get("AWS_ENDPOINT_URL")
         or "https://s3.amazonaws.com",
         "for_endpoint": f" --endpoint-url {section.endpoint}" if section.endpoint else "",
-        "restore_request": "Days=7",  # Intelligent-Tiering takes no days
+        "restore_request": "Days=7",  # overridden for Intelligent-Tiering, which does not accept Days
         "region": section.region or "the configured region",
         "server": _server_of(section) or "",
         "right_region": "REGION",
@@ -449,39 +447,39 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
         "body_limit": str(2 * section.part_size_bytes // 1_000_000),
     }
     if isinstance(error, ClientError):
-        meaning, said, facts = _read_answer(error, operation=operation, is_about_bucket=not key, now=now)
+        mapping, overrides, context = _read_answer(error, operation=operation, is_about_bucket=not key, now=now)
     else:
-        meaning, said, facts = _read_exception(error)
-    words |= said
-    next_step = hint(meaning.next_step, _hint(meaning, section=section, operation=operation))
-    return meaning.kind(
-        meaning.message.format_map(words),
+        mapping, overrides, context = _read_exception(error)
+    placeholders |= overrides
+    next_step = hint(mapping.next_step, _hint(mapping, section=section, operation=operation))
+    return mapping.kind(
+        mapping.message.format_map(placeholders),
         subject=f"s3://{section.bucket}/{key}",
-        next_step=next_step.format_map(words),
-        context={name: value for name, value in {"action": action, **facts}.items() if value},
+        next_step=next_step.format_map(placeholders),
+        context={name: value for name, value in {"action": action, **context}.items() if value},
     )
 
 
-def _hint(meaning: Meaning, *, section: S3Section, operation: str) -> str:
-    """Return what else may be the reason, by what is configured."""
-    if meaning is BY_ANSWER["AccessDenied"] and operation in _CREATES and section.sse in (None, "customer"):
+def _hint(mapping: Meaning, *, section: S3Section, operation: str) -> str:
+    """Return an additional hint if the store configuration suggests a cause, or an empty string."""
+    if mapping is BY_ANSWER["AccessDenied"] and operation in _CREATES and section.sse in (None, "customer"):
         return _ENCRYPTION_DEMANDED if section.sse is None else _SSE_C_BLOCKED
-    if meaning is BY_ANSWER["NoSuchBucket"] and _server_of(section) != section.endpoint:
+    if mapping is BY_ANSWER["NoSuchBucket"] and _server_of(section) != section.endpoint:
         return _NAME_IN_ENDPOINT
-    is_about_host = meaning in (BY_CLASS["SSLError"], BY_CLASS["ConnectionError"])
-    return _NAME_IN_HOST if is_about_host and section.endpoint and not section.uses_path_style else ""
+    is_host_error = mapping in (BY_CLASS["SSLError"], BY_CLASS["ConnectionError"])
+    return _NAME_IN_HOST if is_host_error and section.endpoint and not section.uses_path_style else ""
 
 
 def _server_of(section: S3Section) -> str | None:
-    """Return the endpoint without a path, and without the bucket's name before its host."""
-    scheme, separator, place = (section.endpoint or "").partition("://")
-    return scheme + separator + place.partition("/")[0].removeprefix(f"{section.bucket}.") or None
+    """Return the endpoint URL without its path or a bucket name prefix in the hostname."""
+    scheme, separator, address = (section.endpoint or "").partition("://")
+    return scheme + separator + address.partition("/")[0].removeprefix(f"{section.bucket}.") or None
 
 
 def _read_answer(
     error: ClientError, *, operation: str, is_about_bucket: bool, now: datetime
 ) -> tuple[Meaning, dict[str, str], Facts]:
-    """Return what an answer of the store means, what it says for the placeholders, and its facts."""
+    """Return the error mapping, placeholder values and error context for an S3 error response."""
     details = error.response.get("Error", {})
     meta = error.response.get("ResponseMetadata", {})
     headers = {str(name).lower(): str(value) for name, value in (meta.get("HTTPHeaders") or {}).items()}
@@ -489,84 +487,89 @@ def _read_answer(
     status = int(meta.get("HTTPStatusCode") or 0)
     message = _one_line(details.get("Message") or "")
     reason = code if code and not code.isdigit() else f"HTTP status {status}"
-    in_message = _REGION.search(message)  # AuthorizationHeaderMalformed names the region only there
+    region_match = _REGION.search(message)  # AuthorizationHeaderMalformed has the region only in its message
+    expected_region = region_match[1] if region_match else None
     reason = f"{reason}: {message}" if message and message != code else reason
-    said = {
+    placeholders = {
         "reason": reason,
         "restore_request": "'{}'" if details.get("StorageClass") == "INTELLIGENT_TIERING" else "",
         "clock": _clock_difference(headers.get("date"), now=now),
-        "right_region": headers.get("x-amz-bucket-region") or details.get("Region") or (in_message and in_message[1]),
+        "right_region": headers.get("x-amz-bucket-region") or details.get("Region") or expected_region,
     }
-    facts: Facts = {"code": code, "status": status, "request_id": str(meta.get("RequestId", ""))}
-    code = next((known for words, known in _KNOWN_BY_WORDS if words.search(f"{code} {message}")), code)
-    if code not in BY_ANSWER or code.isdigit():  # to HEAD there is no code, and botocore puts the status in its place
+    context: Facts = {"code": code, "status": status, "request_id": str(meta.get("RequestId", ""))}
+    code = next(
+        (equivalent_code for pattern, equivalent_code in _KNOWN_BY_WORDS if pattern.search(f"{code} {message}")), code
+    )
+    if code not in BY_ANSWER or code.isdigit():  # botocore uses the status as the code for HEAD
         code = str(status)
     if status == 404 and is_about_bucket and code in ("404", "NoSuchKey"):
         code = "NoSuchBucket"
-    meaning = BY_ANSWER.get(code, BY_ANSWER["InternalError"] if status >= 500 else MEANINGS[-1])
+    mapping = BY_ANSWER.get(code, BY_ANSWER["InternalError"] if status >= 500 else MEANINGS[-1])
     if operation == "delete_object" and status < 500 and _WORDS_OF_A_LOCK.search(_NAMES.sub("", message)):
-        meaning = meaning if meaning.kind is ObjectLocked else BY_ANSWER["ObjectLocked"]
-    if meaning.kind is ObjectLocked and (until := _LOCKED_UNTIL.search(f"{message} {details.get('Details', '')}")):
-        ends_at = datetime.fromisoformat(until[1])
-        facts["locked_until"] = exact_time_document(ends_at)
-        said["reason"] = f"{reason}; the lock expires at {ends_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
-    return meaning, {name: str(value) for name, value in said.items() if value}, facts
+        mapping = mapping if mapping.kind is ObjectLocked else BY_ANSWER["ObjectLocked"]
+    if mapping.kind is ObjectLocked and (until := _LOCKED_UNTIL.search(f"{message} {details.get('Details', '')}")):
+        expires_at = datetime.fromisoformat(until[1])
+        context["locked_until"] = exact_time_document(expires_at)
+        placeholders["reason"] = f"{reason}; the lock expires at {expires_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+    return mapping, {name: str(value) for name, value in placeholders.items() if value}, context
 
 
 def _read_exception(error: BaseException) -> tuple[Meaning, dict[str, str], Facts]:
-    """Return the same for what a library raised without an answer."""
+    """Return the error mapping, placeholder values and error context for a client-side exception."""
     name = type(error).__name__
     reason = _one_line(error) or name
-    if isinstance(error, ProxyConnectionError):  # its text leaves out what the proxy said
+    if isinstance(error, ProxyConnectionError):  # the default message omits the proxy's response
         reason = _one_line(f"{error}, {error.kwargs['error']}")
-    if isinstance(error, EndpointConnectionError):  # its text has the whole query, and not what the system said
+    if isinstance(error, EndpointConnectionError):  # the default message has the full URL but no cause
         url = urlsplit(error.kwargs["endpoint_url"])
-        system = getattr(error.kwargs.get("error"), "__cause__", None)
-        if why := getattr(system, "strerror", None):
-            reason = f"{url.scheme}://{url.netloc}: {why}"
-    meaning = meaning_of_class(type(error)) or MEANINGS[-1]
-    said: dict[str, str] = {}
+        cause = getattr(error.kwargs.get("error"), "__cause__", None)
+        if os_message := getattr(cause, "strerror", None):
+            reason = f"{url.scheme}://{url.netloc}: {os_message}"
+    mapping = meaning_of_class(type(error)) or MEANINGS[-1]
+    placeholders: dict[str, str] = {}
     if isinstance(error, ConfigParseError):
-        reason, said = _read_settings_file(Path(error.kwargs["path"]), reason)
-    if "SSL" in name and any(words in reason for words in _BROKEN_LINE):
-        meaning = BY_CLASS["ConnectionError"]
+        reason, placeholders = _read_settings_file(Path(error.kwargs["path"]), reason)
+    if "SSL" in name and any(fragment in reason for fragment in _BROKEN_LINE):
+        mapping = BY_CLASS["ConnectionError"]
     if _REFUSED_TUNNEL in reason:
-        meaning = BY_ANSWER["407"]
-    return meaning, {"reason": reason, **said}, {"error": name}
+        mapping = BY_ANSWER["407"]
+    return mapping, {"reason": reason, **placeholders}, {"error": name}
 
 
 def _read_settings_file(path: Path, reason: str) -> tuple[str, dict[str, str]]:
-    """Return why botocore cannot read a file, and a hint that fixes it: most often it was written on Windows."""
+    """Return the reason that botocore cannot parse a file, and the placeholder values for the hint.
+
+    The most common cause is a text encoding from Windows.
+    """
     file = shlex.quote(str(path))
     try:
-        with path.open("rb") as opened:
-            beginning = opened.read(3)
+        with path.open("rb") as stream:
+            head = stream.read(3)
     except OSError:
         return reason, {}
-    if beginning.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        mend = f'text=$(iconv -f UTF-16 -t UTF-8 {file}) && printf "%s\\n" "$text" > {file}'
+    if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        command = f'text=$(iconv -f UTF-16 -t UTF-8 {file}) && printf "%s\\n" "$text" > {file}'
         return f"{path} is encoded as UTF-16 (the PowerShell default) instead of UTF-8", {
-            "file_hint": hint("Convert the file to UTF-8:", ShellCommand(mend))
+            "file_hint": hint("Convert the file to UTF-8:", ShellCommand(command))
         }
-    if beginning == codecs.BOM_UTF8:
+    if head == codecs.BOM_UTF8:
         return f"{path} starts with a byte order mark", {
             "file_hint": hint("Remove the byte order mark:", ShellCommand(rf"sed -i '1s/^\xef\xbb\xbf//' {file}"))
         }
     return reason, {}
 
 
-def meaning_of_class(kind: type[BaseException]) -> Meaning | None:
-    """Return what the closest known ancestor of `kind` means, or None."""
-    return next((BY_CLASS[each.__name__] for each in kind.__mro__ if each.__name__ in BY_CLASS), None)
+def meaning_of_class(exception_type: type[BaseException]) -> Meaning | None:
+    """Return the error mapping for the exception class or its nearest listed base class, or None."""
+    return next((BY_CLASS[base.__name__] for base in exception_type.__mro__ if base.__name__ in BY_CLASS), None)
 
 
-def _one_line(said: object) -> str:
-    """Return a text of others on one short line."""
-    return " ".join(str(said).split())[:_LONGEST_REASON]
+def _one_line(text: object) -> str:
+    return " ".join(str(text).split())[:_LONGEST_REASON]
 
 
 def _clock_difference(date: str | None, *, now: datetime) -> str | None:
-    """Say how far our clock is from the store's, by the Date header of its answer."""
+    """Describe the clock skew based on the response's Date header, or return None if the header is unusable."""
     try:
         seconds = (now - parsedate_to_datetime(date or "")).total_seconds()
     except (TypeError, ValueError):

@@ -28,9 +28,16 @@ from etcd_dr.config.stores import S3Section
 
 
 class PatientConnection(http.client.HTTPConnection):
-    """Stands between urllib3's connections and the standard library's. `sock` is None before the first byte."""
+    """An HTTP connection that times out if a transfer stalls, but not if it is merely slow.
 
-    silence_seconds: float
+    By default, urllib3 applies the connect timeout to an entire `sendall` call, so an 8 MiB part would have to be sent
+    within five seconds. This class restarts the timeout whenever the kernel accepts data or the send buffer shrinks. On
+    a slow link, draining that buffer can take minutes.
+
+    The class must come after urllib3's connection class in the method resolution order.
+    """
+
+    idle_timeout_seconds: float
     _sending_seconds = 0.0
 
     def send(self, data: Any) -> None:
@@ -39,69 +46,76 @@ class PatientConnection(http.client.HTTPConnection):
             return
         if self.sock is None:
             self.connect()
-        self.sock.settimeout(self.silence_seconds)
-        begun = time.monotonic()
-        left = memoryview(data).cast("B")
-        while left:
-            waiting = _waiting_bytes(self.sock)
+        self.sock.settimeout(self.idle_timeout_seconds)
+        started_at = time.monotonic()
+        remaining = memoryview(data).cast("B")
+        while remaining:
+            queued_bytes = _waiting_bytes(self.sock)
             try:
-                left = left[self.sock.send(left) :]
+                remaining = remaining[self.sock.send(remaining) :]
             except TimeoutError:
-                if _waiting_bytes(self.sock) == waiting:
+                if _waiting_bytes(self.sock) == queued_bytes:
                     raise
-        self._sending_seconds += time.monotonic() - begun
+        self._sending_seconds += time.monotonic() - started_at
 
     def getresponse(self) -> http.client.HTTPResponse:
+        # A proxy may still be forwarding buffered data, so wait at least as long as it took to send the request.
         self.sock.settimeout(max(self.sock.gettimeout() or 0.0, self._sending_seconds))
         self._sending_seconds = 0.0
         while True:
-            waiting = _waiting_bytes(self.sock)
+            queued_bytes = _waiting_bytes(self.sock)
             try:
                 return super().getresponse()
-            except TimeoutError:  # nothing of an answer was read, so it can be waited for anew
-                if _waiting_bytes(self.sock) == waiting:
+            except TimeoutError:  # no response data was consumed, so it is safe to wait again
+                if _waiting_bytes(self.sock) == queued_bytes:
                     raise
 
 
 class TrustingConnection:
-    """Stands before urllib3's connection over TLS."""
+    """An HTTPS connection mixin that falls back to the system's CA certificates.
+
+    botocore trusts only the certifi bundle. OpenSSL's default certificates, including SSL_CERT_FILE and SSL_CERT_DIR,
+    are slow to load, so they are added only after verification fails.
+    """
 
     ssl_context: ssl.SSLContext
 
     def connect(self) -> None:
         try:
-            super().connect()  # type: ignore[misc]  # of the connection that this is mixed into
+            super().connect()  # type: ignore[misc]  # provided by the connection class
         except ssl.SSLCertVerificationError:
-            self.ssl_context.load_default_certs()  # shared by all connections, so once is enough
+            self.ssl_context.load_default_certs()  # all connections share this context
             super().connect()  # type: ignore[misc]
 
 
-def _waiting_bytes(connected: socket.socket) -> int:
-    """Return how many bytes the other side has not acknowledged (tcp(7), SIOCOUTQ); 0 where the system does not say."""
+def _waiting_bytes(sock: socket.socket) -> int:
+    """Return the number of unacknowledged bytes in the send buffer, or 0 if unknown. See SIOCOUTQ in tcp(7)."""
     count = bytearray(4)
     try:
-        fcntl.ioctl(connected, termios.TIOCOUTQ, count)
+        fcntl.ioctl(sock, termios.TIOCOUTQ, count)
     except OSError:
         return 0
     return int.from_bytes(count, sys.byteorder)
 
 
 def connection_pools(*, silence_seconds: float, trusts_system: bool) -> dict[str, type]:
-    """Return, for each scheme, the pool of connections that botocore's session is to use."""
+    """Return the connection pool class for each URL scheme."""
 
-    def pool(kind: type, *connection: type) -> type:
-        ours = type("Connection", (*connection, PatientConnection), {"silence_seconds": silence_seconds})
-        return type(kind.__name__, (kind,), {"ConnectionCls": ours})
+    def make_pool_class(pool_base: type, *connection_bases: type) -> type:
+        connection_class = type(
+            "Connection", (*connection_bases, PatientConnection), {"idle_timeout_seconds": silence_seconds}
+        )
+        return type(pool_base.__name__, (pool_base,), {"ConnectionCls": connection_class})
 
-    trusting = (TrustingConnection,) if trusts_system else ()
+    tls_mixins = (TrustingConnection,) if trusts_system else ()
     return {
-        "http": pool(AWSHTTPConnectionPool, AWSHTTPConnection),
-        "https": pool(AWSHTTPSConnectionPool, *trusting, AWSHTTPSConnection),
+        "http": make_pool_class(AWSHTTPConnectionPool, AWSHTTPConnection),
+        "https": make_pool_class(AWSHTTPSConnectionPool, *tls_mixins, AWSHTTPSConnection),
     }
 
 
-class _EnvironmentProxies(ProxyConfiguration):  # type: ignore[misc]  # botocore carries no types
-    """The proxies of this process's environment, as botocore's session asks for them."""
+class _EnvironmentProxies(ProxyConfiguration):  # type: ignore[misc]  # botocore has no type annotations
+    """A botocore proxy configuration that evaluates the proxy environment variables for each URL."""
 
     def proxy_url_for(self, url: str) -> str | None:
         return proxy_for(url)

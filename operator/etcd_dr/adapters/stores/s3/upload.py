@@ -1,15 +1,13 @@
-"""Objects of unknown size, sent in parts, of which nothing is visible before the last one has arrived.
+"""Streaming multipart uploads of objects whose size is not known in advance.
 
-- What the probe shows (`ConditionalWrites`) counts for whole objects alone: some stores ignore or refuse the header
-  where an upload in parts is completed. So whether its key is taken is always looked up there, and the header is left
-  out where it is refused.
-- An object smaller than one part is put whole, at commit: nothing is begun at the store for it. Nothing is visible
-  before; what was begun and not ended is listed by the store and found by the sweep.
-- S3 allows 10,000 parts, 5 MiB to 5 GiB each, and the size of a snapshot is not known when its first byte arrives. So
-  the first 5,000 parts have the configured size (8 MiB: 39 GiB, which is beyond any etcd), and then the size doubles
-  every 500 parts: 10,000 parts reach 4 TiB.
-- Memory is the part that is being filled and, in flight, `upload_threads` parts of the first size or one larger part.
-  The buffer of a part that has arrived is filled again: fresh memory costs a page fault for every 4 KiB.
+An object becomes visible only when the upload is committed. An object smaller than one part is sent in a single request
+at that point. Abandoned uploads remain in the store until the sweep aborts them.
+
+Some stores support If-None-Match for PutObject, but ignore or reject it for CompleteMultipartUpload. A multipart upload
+therefore always checks for an existing object before it completes.
+
+Memory use is the part being filled, plus either `upload_threads` parts of the initial size or one larger part in
+flight. Buffers are reused, because new memory causes a page fault every 4 KiB.
 """
 
 from __future__ import annotations
@@ -38,23 +36,33 @@ MAX_PARTS = 10_000
 _PARTS_OF_FIRST_SIZE = 5_000
 _PARTS_PER_DOUBLING = 500
 SendPart = Callable[[int, bytearray], Parameters]
-"""Sends a part of this number and returns it as CompleteMultipartUpload lists it: PartNumber, ETag, checksum."""
+"""A function that uploads a numbered part and returns its entry for the CompleteMultipartUpload request."""
 _ABORT_GRACE_SECONDS = 0.7
-"""How long parts under way may go on before the upload is aborted: one that arrives later keeps its space until the
-sweep (S3, AbortMultipartUpload), but a shutdown must not wait for the timeouts of a dead store."""
+"""Time to wait for in-flight parts before aborting an upload.
+
+A part that arrives after AbortMultipartUpload uses storage until the next sweep, but an unresponsive store must not
+delay shutdown.
+"""
 _TRIES_AT_AN_ABORT = 2
 _CHECKSUM_IN_LISTS = "ChecksumCRC32C"
 
 
 def part_size_bytes(number: int, *, first_bytes: int) -> int:
-    """Return the size of part `number`, counted from 1."""
-    beyond = max(0, number - _PARTS_OF_FIRST_SIZE)
-    doublings = -(-beyond // _PARTS_PER_DOUBLING)
+    """Return the size of the part with the given 1-based number.
+
+    S3 allows 10,000 parts of 5 MiB to 5 GiB each. The first 5,000 parts have the configured size, which covers 39 GiB
+    at the default of 8 MiB. The size then doubles every 500 parts, for a total of 4 TiB.
+    """
+    extra_parts = max(0, number - _PARTS_OF_FIRST_SIZE)
+    doublings = -(-extra_parts // _PARTS_PER_DOUBLING)
     return min(first_bytes << doublings, LARGEST_PART_BYTES)
 
 
 class PartSender:
-    """Sends parts concurrently. Belongs to one thread; what a part raised is raised by the next call."""
+    """Uploads parts concurrently within a memory budget.
+
+    This class is not thread-safe. If a part fails, the next call to `submit` or `finish` raises its error.
+    """
 
     def __init__(self, send: SendPart, *, threads: int, budget_bytes: int) -> None:
         self._send = send
@@ -65,19 +73,19 @@ class PartSender:
         self._sent: list[Parameters] = []
 
     def submit(self, number: int, body: bytearray) -> None:
-        """Send a part; `body` belongs to the sender from now on. Blocks while the budget is used up."""
+        """Queue a part for upload and take ownership of `body`. Blocks while the memory budget is exhausted."""
         self._collect(timeout=0)
         while self._in_flight and sum(map(len, self._in_flight.values())) + len(body) > self._budget_bytes:
             self._collect(timeout=None)
         self._in_flight[self._threads.submit(self._send, number, body)] = body
 
     def buffer(self, size_bytes: int) -> bytearray:
-        """Return a buffer to fill with a part of this size: one whose part has arrived, or else an empty one."""
+        """Return a reusable buffer of the given size, or an empty buffer if none is available."""
         self._spare = [spare for spare in self._spare if len(spare) == size_bytes]
         return self._spare.pop() if self._spare else bytearray()
 
     def finish(self) -> list[Parameters]:
-        """Return all parts in order when the last one has arrived."""
+        """Wait for all parts to finish, and return their entries sorted by part number."""
         while self._in_flight:
             self._collect(timeout=None)
         self._threads.shutdown()
@@ -85,7 +93,7 @@ class PartSender:
         return sorted(self._sent, key=lambda part: int(part["PartNumber"]))
 
     def stop(self, *, grace_seconds: float) -> None:
-        """Give up: what has not begun never does, and what is on its way gets a moment to end."""
+        """Cancel queued parts, and wait up to `grace_seconds` for the parts in flight."""
         self._threads.shutdown(wait=False, cancel_futures=True)
         wait(self._in_flight, timeout=grace_seconds)
         self._in_flight.clear()
@@ -99,7 +107,7 @@ class PartSender:
 
 
 class S3Upload:
-    """One object of unknown size, sent in parts while it is still being made. Belongs to one thread."""
+    """A streaming upload of one S3 object. This class is not thread-safe."""
 
     def __init__(self, store: S3BucketWriter, key: str) -> None:
         self._store = store
@@ -110,23 +118,23 @@ class S3Upload:
         self._size_bytes = 0
         self._sender: PartSender | None = None
         self._upload_id = ""
-        """The store's name for what was begun there; empty: there is nothing to abort."""
+        """The multipart upload ID, or an empty string if no multipart upload is in progress."""
         self._mark = ""
         self._ended = False
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self._need_open()
-        left = memoryview(data).cast("B")
-        while left:
+        remaining = memoryview(data).cast("B")
+        while remaining:
             part_bytes = part_size_bytes(self._number, first_bytes=self._store.section.part_size_bytes)
             start = self._filled_bytes
             if not start and self._sender is not None:
                 self._filling = self._sender.buffer(part_bytes)
-            piece = left[: part_bytes - start]
-            left = left[part_bytes - start :]
+            piece = remaining[: part_bytes - start]
+            remaining = remaining[part_bytes - start :]
             self._filled_bytes += len(piece)
             if start < len(self._filling):
-                memoryview(self._filling)[start : self._filled_bytes] = piece  # a bytearray would copy it twice
+                memoryview(self._filling)[start : self._filled_bytes] = piece  # the memoryview avoids an extra copy
             else:
                 self._filling += piece
             if self._filled_bytes == part_bytes:
@@ -135,16 +143,16 @@ class S3Upload:
     def commit(self) -> StoreEntry:
         self._need_open()
         if self._sender is None:
-            stored = self._store.put(self._key, self._filling, if_absent=True)
+            entry = self._store.put(self._key, self._filling, if_absent=True)
         else:
             if self._filled_bytes:
                 self._filling = self._filling[: self._filled_bytes]
                 self._send_filled()
-            stored = self._complete(self._sender.finish())
+            entry = self._complete(self._sender.finish())
             self._upload_id = ""
         self._ended = True
         self._filling = bytearray()
-        return stored
+        return entry
 
     def abort(self) -> None:
         self._ended = True
@@ -179,11 +187,11 @@ class S3Upload:
 
     def _begin(self) -> PartSender:
         section = self._store.section
-        self._mark, creation = self._store.new_object()
+        self._mark, parameters = self._store.new_object()
 
         def create(kind: str) -> BucketAnswer:
             algorithm: Parameters = {"ChecksumAlgorithm": "CRC32C"} if kind == "crc32c" else {}
-            return self._store.call("create_multipart_upload", key=self._key, **creation, **algorithm)
+            return self._store.call("create_multipart_upload", key=self._key, **parameters, **algorithm)
 
         self._upload_id = self._store.checksums.sending(create)["UploadId"]
         budget = section.upload_threads * section.part_size_bytes
@@ -191,61 +199,68 @@ class S3Upload:
         return self._sender
 
     def _send_part(self, number: int, body: bytearray) -> Parameters:
-        """Send one part; called from several threads."""
+        """Upload one part. This method runs in the worker threads."""
 
-        def send(kind: str) -> Parameters:
-            sent = checksum(body, kind)
-            answer = self._call("upload_part", PartNumber=number, Body=body, **self._store.access, **sent)
-            listed = {name: value for name, value in sent.items() if name == _CHECKSUM_IN_LISTS}
-            return {"PartNumber": number, "ETag": answer["ETag"], **listed}
+        def send(checksum_algorithm: str) -> Parameters:
+            checksum_fields = checksum(body, checksum_algorithm)
+            response = self._call("upload_part", PartNumber=number, Body=body, **self._store.access, **checksum_fields)
+            entry_fields = {name: value for name, value in checksum_fields.items() if name == _CHECKSUM_IN_LISTS}
+            return {"PartNumber": number, "ETag": response["ETag"], **entry_fields}
 
         return self._store.checksums.sending(send)
 
     def _complete(self, parts: Sequence[Parameters]) -> StoreEntry:
-        """Make the object visible, replacing nothing, and check that the store has all of it."""
+        """Complete the upload without overwriting an existing object, and verify the stored size."""
         condition = self._store.condition(self._key, in_parts=True)
         try:
             self._ask_to_complete(parts, condition)
-        except StoreError as refusal:
-            if not self._was_completed(parts, refusal=refusal):
-                if isinstance(refusal, ObjectLocked):
-                    raise self._store.exists(self._key) from refusal
+        except StoreError as error:
+            if not self._was_completed(parts, refusal=error):
+                if isinstance(error, ObjectLocked):
+                    raise self._store.exists(self._key) from error
                 raise
         try:
-            stored = stored_object(self._key, self._store.facts(self._key, retry_policy=self._store.for_objects))
-        except StoreDenied:  # credentials that may write and nothing else are a sensible thing to have
+            entry = stored_object(self._key, self._store.facts(self._key, retry_policy=self._store.for_objects))
+        except StoreDenied:  # write-only credentials cannot verify the size
             return StoreEntry(self._key, self._size_bytes, self._store.now())
-        if stored.size_bytes != self._size_bytes:
+        if entry.size_bytes != self._size_bytes:
             raise StoreError(
                 f"size mismatch after upload: the store acknowledged {self._size_bytes} bytes, but the object has "
-                f"{stored.size_bytes} bytes",
+                f"{entry.size_bytes} bytes",
                 subject=self._store.url(self._key),
                 next_step="The store lost data, or another client replaced the object. Check the store's logs.",
             )
-        return stored
+        return entry
 
     def _ask_to_complete(self, parts: Sequence[Parameters], condition: Parameters) -> None:
-        """Google Cloud Storage takes checksums with the parts, and refuses a list of parts that repeats them; others
-        refuse the condition. Raises the first refusal where leaving them out does not help."""
-        plain = [{name: value for name, value in part.items() if name != _CHECKSUM_IN_LISTS} for part in parts]
-        refusal: StoreMisconfigured | None = None
-        for under in (condition, {}) if condition else ({},):
-            if refusal is not None:
+        """Send CompleteMultipartUpload, and retry without optional fields if the store rejects it.
+
+        Google Cloud Storage rejects checksums in the part list, and other stores reject If-None-Match. Raises the first
+        error if every variant fails.
+        """
+        plain_parts = [{name: value for name, value in part.items() if name != _CHECKSUM_IN_LISTS} for part in parts]
+        part_lists = [parts, plain_parts] if plain_parts != parts else [parts]
+        preconditions = [condition, {}] if condition else [{}]
+
+        first_error: StoreMisconfigured | None = None
+        for precondition in preconditions:
+            if first_error is not None:
                 self._store.need_absent(self._key)
-            for listed in (parts, plain) if plain != parts else (parts,):
+            for part_list in part_lists:
                 try:
-                    more = {**self._store.access, **under}
-                    self._call("complete_multipart_upload", MultipartUpload={"Parts": listed}, **more)
+                    parameters = {**self._store.access, **precondition}
+                    self._call("complete_multipart_upload", MultipartUpload={"Parts": part_list}, **parameters)
                 except StoreMisconfigured as error:
-                    refusal = refusal or error
+                    first_error = first_error or error
                 else:
                     return
-        raise refusal or AssertionError("no CompleteMultipartUpload request was sent")
+        raise first_error or AssertionError("no CompleteMultipartUpload request was sent")
 
     def _was_completed(self, parts: Sequence[Parameters], *, refusal: StoreError) -> bool:
-        """Tell whether the object is ours although completing it was refused: the answer to an earlier try was lost.
+        """Return whether the upload was completed despite the error, which happens if a response is lost.
 
-        A store that drops metadata is judged by size and ETag, which for parts is the MD5 of their MD5s.
+        The object is identified by its write ID. If the store drops metadata, the size and ETag are compared instead. A
+        multipart ETag is the MD5 digest of the parts' MD5 digests.
         """
         if (
             not isinstance(refusal, ObjectExists | ObjectLocked | StoreUnreachable)
@@ -253,14 +268,14 @@ class S3Upload:
         ):
             return False
         try:
-            found = self._store.facts(self._key, retry_policy=self._store.for_objects)
+            head = self._store.facts(self._key, retry_policy=self._store.for_objects)
         except StoreError:
             return False
-        mark = found.get("Metadata", {}).get(WRITE_MARK)
-        if mark is not None:
-            return bool(mark == self._mark)
-        etag = str(found.get("ETag", "")).strip('"')
-        return int(found["ContentLength"]) == self._size_bytes and etag == _etag_of_parts(parts)
+        write_id = head.get("Metadata", {}).get(WRITE_MARK)
+        if write_id is not None:
+            return bool(write_id == self._mark)
+        etag = str(head.get("ETag", "")).strip('"')
+        return int(head["ContentLength"]) == self._size_bytes and etag == _etag_of_parts(parts)
 
     def _call(self, operation: str, **parameters: Any) -> BucketAnswer:
         return self._store.call(

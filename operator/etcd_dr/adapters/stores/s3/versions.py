@@ -1,4 +1,4 @@
-"""Finds the objects that delete markers hide in the pages of a ListObjectVersions response."""
+"""Find objects hidden by delete markers in a ListObjectVersions response."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def parse_hidden_objects(pages: Iterable[BucketAnswer]) -> Iterator[HiddenObject
         version = newest_versions.get(key)
         if version is None or version.get("IsLatest") or not is_key(key):
             continue
-        # Older markers can lie below the version. Timestamps may have only whole seconds, so ties are included:
-        # removing a marker below the version changes nothing.
+        # Skip markers that are older than the version. Timestamps may have a resolution of one second, so ties are
+        # included. Removing an older marker by mistake is harmless.
         covering = [
             marker
             for marker in markers[key]

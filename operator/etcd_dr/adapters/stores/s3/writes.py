@@ -1,8 +1,8 @@
 """Conditional (put-if-absent) writes to an S3 bucket.
 
 Some stores accept If-None-Match but ignore it, so support is tested with a probe. The probe writes one object under
-`.etcd-dr-probe/` twice with `If-None-Match: *`, and expects HTTP 412 for the second write (docs/decisions.md, 2). If the
-credentials do not allow the probe, each write checks for an existing object first and still sends the header.
+`.etcd-dr-probe/` twice with `If-None-Match: *`, and expects HTTP 412 for the second write (docs/decisions.md, 2). If
+the credentials do not allow the probe, each write checks for an existing object first and still sends the header.
 
 If the response to a successful write is lost, the retry conflicts with the object that the first attempt created. Each
 object therefore has a random write ID in its metadata, which distinguishes this case from a real conflict.
@@ -37,15 +37,13 @@ from etcd_dr.errors import (
     StoreMisconfigured,
 )
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Pause, TokenSource
-from etcd_dr.ports.object_store import (
-    StoreEntry,
-)
+from etcd_dr.ports.object_store import StoreEntry
 
 PROBE_FOLDER = ".etcd-dr-probe"
 
 
 class ConditionalWrites(Enum):
-    """What the probe showed. The value is a sentence for people."""
+    """A store's support for If-None-Match. Each value is a user-facing description."""
 
     HONOURED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
     IGNORED = (
@@ -98,9 +96,9 @@ class S3BucketWriter(S3Bucket):
         return checked_key(key, store=self.url(), has_gaps=self._has_gaps)
 
     def conditional_writes(self) -> ConditionalWrites:
-        """Return what the probe showed. It is made once, at the first need; one that failed by accident is repeated.
+        """Return the store's support for conditional writes, probing it on first use.
 
-        Raises the port's errors when the store cannot be asked at all.
+        Raises StoreError if the probe fails. In that case, the next call probes again.
         """
         with self._mutex:
             if self._seen is None:
@@ -108,18 +106,21 @@ class S3BucketWriter(S3Bucket):
             return self._seen
 
     def condition(self, key: str, *, in_parts: bool = False) -> Parameters:
-        """Return what a put-if-absent of `key` must send. Raises ObjectExists where a look is needed and finds it."""
-        seen = self.conditional_writes()
-        if in_parts or seen is not ConditionalWrites.HONOURED:
+        """Return the request parameters for a put-if-absent write to `key`.
+
+        If the store might not enforce the condition, this method first checks the key and raises ObjectExists if it is
+        in use.
+        """
+        support = self.conditional_writes()
+        if in_parts or support is not ConditionalWrites.HONOURED:
             try:
                 self.need_absent(key)
-            except StoreDenied:  # credentials that may only write rely on the store
-                if seen is not ConditionalWrites.HONOURED:
+            except StoreDenied:  # write-only credentials must rely on If-None-Match
+                if support is not ConditionalWrites.HONOURED:
                     raise
-        return {} if seen in {ConditionalWrites.IGNORED, ConditionalWrites.REFUSED} else {"IfNoneMatch": "*"}
+        return {} if support in {ConditionalWrites.IGNORED, ConditionalWrites.REFUSED} else {"IfNoneMatch": "*"}
 
     def need_absent(self, key: str) -> None:
-        """Look whether the key is free. Raises ObjectExists."""
         try:
             self.facts(key, retry_policy=self.for_objects)
         except ObjectMissing:
@@ -135,35 +136,40 @@ class S3BucketWriter(S3Bucket):
         )
 
     def new_object(self) -> tuple[str, Parameters]:
-        """Return the mark of a new object, and what it is made with."""
-        mark = self._tokens.token()
-        return mark, self.for_creation(mark=mark)
+        """Return a new write ID and the request parameters for creating an object with that ID."""
+        write_id = self._tokens.token()
+        return write_id, self.for_creation(mark=write_id)
 
     def put(self, key: str, body: bytes | bytearray, *, if_absent: bool) -> StoreEntry:
-        """Write a whole object in one request. Raises ObjectExists with `if_absent` when the key is taken, else
-        ObjectLocked when what is there must not be replaced."""
+        """Write an object in a single request.
+
+        Raises ObjectExists if `if_absent` is set and the key is in use. Otherwise, raises ObjectLocked if a lock
+        protects the existing object.
+        """
         self._checked(key)
         condition = self.condition(key) if if_absent else {}
-        mark, creation = self.new_object()
+        write_id, parameters = self.new_object()
         try:
-            answer = self.checksums.sending(
-                lambda kind: self.call(
-                    "put_object", key=key, Body=body, **creation, **checksum(body, kind), **condition
+            response = self.checksums.sending(
+                lambda algorithm: self.call(
+                    "put_object", key=key, Body=body, **parameters, **checksum(body, algorithm), **condition
                 )
             )
-        except (ObjectExists, ObjectLocked) as refusal:
+        except (ObjectExists, ObjectLocked) as error:
             with contextlib.suppress(StoreError):
-                found = self.facts(key, retry_policy=self.for_objects)
-                if found.get("Metadata", {}).get(WRITE_MARK) == mark:
-                    return stored_object(key, found)
-            if if_absent and isinstance(refusal, ObjectLocked):  # a lock lets new objects pass, and keeps what is there
-                raise self.exists(key) from refusal
+                head = self.facts(key, retry_policy=self.for_objects)
+                if head.get("Metadata", {}).get(WRITE_MARK) == write_id:
+                    return stored_object(key, head)
+            if if_absent and isinstance(error, ObjectLocked):  # locks apply only to existing objects
+                raise self.exists(key) from error
             raise
-        try:  # PutObject tells the store's time only in the Date of its answer
-            stored_at = parsedate_to_datetime(answer["ResponseMetadata"]["HTTPHeaders"].get("date", "")).astimezone(UTC)
+        try:  # the Date header is the only timestamp in a PutObject response
+            stored_at = parsedate_to_datetime(response["ResponseMetadata"]["HTTPHeaders"].get("date", "")).astimezone(
+                UTC
+            )
         except ValueError:
             stored_at = self.now()
-        return StoreEntry(key, len(body), stored_at, creation.get("ObjectLockRetainUntilDate"))
+        return StoreEntry(key, len(body), stored_at, parameters.get("ObjectLockRetainUntilDate"))
 
     def _probe(self) -> ConditionalWrites:
         key = f"{self._folder.removesuffix('/')}/{PROBE_FOLDER}/{self._tokens.token()}".lstrip("/")
@@ -172,7 +178,7 @@ class S3BucketWriter(S3Bucket):
             versions.append(self._put_probe(key, IfNoneMatch="*"))
             versions.append(self._put_probe(key, IfNoneMatch="*"))
         except ObjectExists:
-            # Even at the first put: no other writer has this name, so it is our own put whose answer was lost.
+            # The key is unique, so a conflict on the first write must come from a retry after a lost response.
             versions = versions or [None]
             return ConditionalWrites.HONOURED
         except ObjectLocked:  # Cloudflare R2 with a lock rule
@@ -184,19 +190,21 @@ class S3BucketWriter(S3Bucket):
         except StoreMisconfigured as error:
             if error.context.get("status") not in STATUSES_OF_REFUSAL:
                 raise
-            versions.append(self._put_probe(key))  # if this fails as well, the header was not the reason
+            versions.append(self._put_probe(key))  # raises if the error was unrelated to the header
             return ConditionalWrites.REFUSED
         finally:
             self._remove_probe(key, versions)
         return ConditionalWrites.IGNORED
 
     def _remove_probe(self, key: str, versions: Sequence[str | None]) -> None:
-        """Default retention and missing rights are no reason to fail. Without the one to delete
-        versions a marker hides it."""
+        """Delete the probe object, ignoring errors such as a retention lock or a missing permission.
+
+        If deleting a version is denied, the object is hidden with a delete marker instead.
+        """
         for version in versions:
-            which: Parameters = {"VersionId": version} if version else {}
+            version_parameters: Parameters = {"VersionId": version} if version else {}
             try:
-                self.call("delete_object", key=key, **which)
+                self.call("delete_object", key=key, **version_parameters)
             except StoreDenied:
                 if version:
                     with contextlib.suppress(StoreError):
@@ -206,10 +214,15 @@ class S3BucketWriter(S3Bucket):
                 continue
 
     def _put_probe(self, key: str, **condition: Any) -> str | None:
-        """Put without lock, class or tags, but encrypted: a bucket policy may insist on that."""
+        """Write the probe object and return its version ID, if any.
+
+        Encryption is the only object setting that is applied, because a bucket policy may require it.
+        """
         body = b"etcd-dr asks whether this store honours If-None-Match\n"
         encryption = self.encryption()
-        answer = self.checksums.sending(
-            lambda kind: self.call("put_object", key=key, Body=body, **encryption, **checksum(body, kind), **condition)
+        response = self.checksums.sending(
+            lambda algorithm: self.call(
+                "put_object", key=key, Body=body, **encryption, **checksum(body, algorithm), **condition
+            )
         )
-        return answer.get("VersionId") or None
+        return response.get("VersionId") or None
