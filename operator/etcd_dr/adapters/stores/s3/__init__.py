@@ -33,8 +33,8 @@ from etcd_dr.adapters.stores.s3.upload import S3Upload
 from etcd_dr.adapters.stores.s3.versions import parse_hidden_objects
 from etcd_dr.adapters.stores.s3.write_check import check_writable
 from etcd_dr.adapters.stores.s3.writes import ConditionalWrites, S3BucketWriter
+from etcd_dr.domain.retention.lifecycle import LifecycleAction
 from etcd_dr.domain.snapshots.hidden import HiddenObject
-from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
 from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import (
     ObjectLocked,
