@@ -1,18 +1,19 @@
-"""Fetches the stock programs that the demo and the real tests run against, into one directory, without installing them.
+"""Development tools that download test dependencies, generate files and build releases.
 
-`python -m tools` fills the directory named by `ETCD_DR_TOOLS_DIR`, else `.tools` beside `pyproject.toml`:
+`python -m tools` downloads the third-party programs for the demo and the tests into `ETCD_DR_TOOLS_DIR`, or into
+`.tools` in the project root. Nothing is installed system-wide.
 
-    .tools/etcd-<version>/{etcd,etcdctl,etcdutl}     one directory per version; the binary itself says which it is
-    .tools/bin/{age,age-keygen,zstd}                 for undoing our envelope with programs that are not ours
-    .tools/bin/{sshd,busybox}, .tools/lib            a real ssh server, and the poorest node that it may serve
+    .tools/etcd-<version>/{etcd,etcdctl,etcdutl}     one directory per version, as reported by the binary
+    .tools/bin/{age,age-keygen,zstd}                 to decode snapshots independently of etcd-dr
+    .tools/bin/{sshd,busybox}, .tools/lib            an SSH server and the utilities of a minimal node
+    .tools/envtest/kube-apiserver                    if a compressed binary is available (see tools/envtest.py)
+    .tools/chromium-<suite>, .tools/bin/chromium     to test the status page if Chromium is not installed
+    .tools/bin/minio                                 an S3 server with Object Lock and lifecycle rules (via micromamba)
+    .tools/kubernetes-validate                       Kubernetes schemas for validating the chart's manifests
 
-    .tools/envtest/kube-apiserver                    unpacked where a packed one is at hand (tools/envtest.py)
-    .tools/chromium-<suite>, .tools/bin/chromium     a browser for the status page, where the machine has none
-    .tools/bin/minio                                 an S3 server with Object Lock and lifecycle rules; needs micromamba
-    .tools/kubernetes-validate                       schemas of Kubernetes' own kinds, for the chart's manifests
+The download modules use only the standard library, so that they can run before any package is installed. Each source
+has its own module. If a source is unavailable, the reason is printed and the other downloads continue.
 
-Standard library only: this runs before anything is installed. One module per place that programs come from; each
-place may fail (no such distribution, no network, no compiler) and says so in one line while the others go on.
-`make demo` takes one etcd; `make tools` what is quick; `make tools-all` also what few tests need or has to be compiled.
-What took minutes to compile is kept in `~/.cache/etcd-dr` for all clones.
+`make demo` downloads one etcd version, and `make tools` adds the quick downloads. `make tools-all` adds the programs
+that few tests need or that must be compiled. Slow builds are cached in `~/.cache/etcd-dr` for all clones.
 """

@@ -1,7 +1,7 @@
-"""`python -m tools.alerts_page`: write docs/reference/alerts.md from the rules of the chart.
+"""Generate docs/reference/alerts.md from the chart's alerting rules: `python -m tools.alerts_page`.
 
-What an alert fires at is the comment above it, and the chart's values that it goes by are those in its rule. A test
-fails when the page differs.
+The page shows the `# When` comment above each alert and the chart values that its rule uses. A test fails if the page
+is out of date.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ values under `metrics.prometheusRule`. The PromQL expressions are in the chart's
 
 
 def page() -> str:
-    """Return the whole page."""
     return linked(_INTRODUCTION + "".join(_rows()))
 
 
@@ -41,7 +40,7 @@ def _rows() -> Iterator[str]:
         when = re.sub(r"\s+# ", " ", alert["when"]).strip()
         severity = re.search(r"severity: (\w+)", alert["rule"])
         runbook = re.search(r"runbook_url: .*/([\w-]+)\.md", alert["rule"])
-        thresholds = ", ".join(f"`{name}`" for name in dict.fromkeys(re.findall(r"\$said\.(\w+)", alert["rule"])))
+        thresholds = ", ".join(f"`{name}`" for name in dict.fromkeys(re.findall(r"\$settings\.(\w+)", alert["rule"])))
         if severity is None or runbook is None:
             raise ValueError(f"{alert['name']} has no severity or no runbook")
         link = f"[{runbook[1].replace('-', ' ')}](runbooks/{runbook[1]}.md)"

@@ -1,8 +1,9 @@
-"""What keys of JSON answers mean, where their names do not say it: rows of docs/reference/json-output.md.
+"""Descriptions of the JSON output keys that are not self-explanatory, for docs/reference/json-output.md.
 
-- A row belongs to an answer, or to an object that stands in several (`<snapshot>`), and is named as its key is, a deeper
-  one with dots. A test fails where there is no such key.
-- Where a key has one of some words, the row names their enumeration, so that they are never out of date.
+Descriptions are grouped by command, or by an object that several commands print, such as `<snapshot>`. Nested keys use
+dot notation. A test fails if a described key does not exist.
+
+If a key has a fixed set of values, its entry refers to the enum, so that the documented values stay up to date.
 """
 
 from __future__ import annotations
@@ -59,7 +60,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "<needed key>": {
         "recipients": "the identity of any of these recipients can decrypt the snapshots",
         "snapshots": "the number of snapshots that this key can decrypt and the available keys cannot",
-        "is_at_hand": "whether the key is available, or null if that [cannot be determined](how-to/encrypt-snapshots.md)",
+        "is_at_hand": (
+            "whether the key is available, or null if that [cannot be determined](how-to/encrypt-snapshots.md)"
+        ),
     },
     "<member status>": {"role": (MemberRole, "voter means a listed voting member that is not responding")},
     "<finding>": {
@@ -80,7 +83,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         ),
         "unsigned": "snapshots without a trusted signature; they are not included in `snapshots`",
         "hidden": "snapshots hidden by delete markers, newest first, with `snapshot_id`, `taken_at` and `hidden_at`",
-        "hidden_warning": "null, or the warning about `hidden` or `hidden_check_failure`: `code`, `summary`, `next_step`",
+        "hidden_warning": (
+            "null, or the warning about `hidden` or `hidden_check_failure`: `code`, `summary`, `next_step`"
+        ),
         "hidden_check_failure": "null, or why the bucket could not be checked for hidden snapshots: `error_code`, "
         "`reason`, `next_step`, `is_versioned` (null if unknown)",
         "vanished": "snapshots that are missing and have no deletion record, with `snapshot_id` and `named_by`",
@@ -89,7 +94,10 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "elsewhere": (
             "if there are no snapshots, the other clusters in the store that have snapshots, with `cluster` and `store`"
         ),
-        "changes.covered": "the periods in which [point-in-time recovery](concepts/point-in-time-recovery.md) is possible; each gap starts a new entry",
+        "changes.covered": (
+            "the periods in which [point-in-time recovery](concepts/point-in-time-recovery.md) is possible; each gap "
+            "starts a new entry"
+        ),
         "changes.is_recorded": "whether changes are still being recorded, or null if there is no change log",
     },
     "snapshot sign": {
@@ -115,7 +123,10 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     },
     "snapshot pin": {"pin": "the pin as it is [stored](stored-records.md)"},
     "snapshot delete": {
-        "moments_lost": "the periods of the [change log](concepts/point-in-time-recovery.md) that are no longer available for point-in-time recovery"
+        "moments_lost": (
+            "the periods of the [change log](concepts/point-in-time-recovery.md) that are no longer available for "
+            "point-in-time recovery"
+        )
     },
     "drill list": {"drills": "the latest drill of each snapshot, newest first"},
     "snapshot undelete": {
@@ -127,8 +138,8 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "config unit": {"unit": "the complete systemd unit as a string"},
     "keygen": {
         "recipient": (
-            "the public key, if `--to` is specified. Without `--to`, the key pair is printed. With `--signing`, the fields are `file`, "
-            "`public_key_file` and `signer`"
+            "the public key, if `--to` is specified. Without `--to`, the key pair is printed. With `--signing`, the "
+            "fields are `file`, `public_key_file` and `signer`"
         )
     },
     "error": {
@@ -149,13 +160,17 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "moment": "the specified point in time between two snapshots, if any",
         "moment.revision": "null if a time was specified instead of a revision",
         "moment.stored_bytes": "the stored size of the changes",
-        "usage": "the [database usage](../how-to/analyze-database-usage.md), or null if an older release took the snapshot",
+        "usage": (
+            "the [database usage](../how-to/analyze-database-usage.md), or null if an older release took the snapshot"
+        ),
     },
     "snapshot status": {
         "file": "for a point in time between two snapshots, the base snapshot",
         "layers": "the encodings of the file, outermost first",
-        "warnings": "reasons why `etcdutl` rejects an intact file, each with `code`, `summary`, `next_step` and `command` "
-        "([padded snapshots](../how-to/import-snapshots.md#padded-snapshots))",
+        "warnings": (
+            "reasons why `etcdutl` rejects an intact file, each with `code`, `summary`, `next_step` and `command` "
+            "([padded snapshots](../how-to/import-snapshots.md#padded-snapshots))"
+        ),
         "trailer.matches": "null if the checksum was skipped because the file is large (see `--full`)",
         "status": "null if part of the database is unreadable, because the figures would be wrong",
         "status.hash_kv": "null unless `--full` is specified",
@@ -168,19 +183,23 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "snapshot verify": {
         "verified.not_made": "verification levels that could not be checked, with `level`, `code` and `reason`",
         "verified.not_recorded": "why the results could not be saved in the store, or null if they were saved",
-        "verified.companions": "the result of verifying the companion files, or null if the snapshot has no companion files",
+        "verified.companions": (
+            "the result of verifying the companion files, or null if the snapshot has no companion files"
+        ),
         "verified.key_files": (
             "the number of encrypted values that the API server's key files can decrypt; requires an identity for "
             "the snapshot"
         ),
         "verified.changes": (
-            "whether replaying the [change log](concepts/point-in-time-recovery.md) on the previous snapshot produces this snapshot, or "
-            "null if no change log covers that period"
+            "whether replaying the [change log](concepts/point-in-time-recovery.md) on the previous snapshot "
+            "produces this snapshot, or null if no change log covers that period"
         ),
     },
     "snapshot prune": {
         "decisions": "the retention decision for each snapshot, with all reasons",
-        "decisions.spared_because": "why a snapshot that was due for deletion was kept: it was pinned in the meantime, or the store locks it",
+        "decisions.spared_because": (
+            "why a snapshot that was due for deletion was kept: it was pinned in the meantime, or the store locks it"
+        ),
         "uploads": "interrupted uploads, with `name`, `action` (remove, keep or locked) and `reason`",
         "changes": "the parts of the [change log](concepts/point-in-time-recovery.md) that are deleted",
     },
@@ -237,7 +256,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "would_tell": "how to determine the quorum status if it is may-return or cannot-tell",
         "members.verdict": MemberVerdict,
         "candidates": "the recommended method first, then the other methods ordered by the data that they keep",
-        "candidates.needs": "the flags that you must specify to use the method. `--method` appears as its alias `--way`",
+        "candidates.needs": (
+            "the flags that you must specify to use the method. `--method` appears as its alias `--way`"
+        ),
         "candidates.because": "why the flags are required",
         "candidates.command": "the command that creates the plan for this method",
         "dispute": (
@@ -251,7 +272,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         ),
         "owners.state": OwnerState,
         "owners.say": "the command that declares the owner as paused, if etcd-dr cannot detect that",
-        "histories": "the histories that the data belongs to if there are several, starting with the history of this cluster",
+        "histories": (
+            "the histories that the data belongs to if there are several, starting with the history of this cluster"
+        ),
     },
     "recover plan": {
         "digest": "the digest of all other fields in canonical form; a plan that was edited is rejected",
@@ -284,14 +307,22 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
             "undone, and this key contains the current state of the cluster"
         ),
         "now.standing": (QuorumStatus, "same as in `recover assess`"),
-        "now.next_step": "empty if the cluster is serving requests with all of its data; otherwise the exit status is 69",
+        "now.next_step": (
+            "empty if the cluster is serving requests with all of its data; otherwise the exit status is 69"
+        ),
         "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
         "report.still_out": "members that the finished recovery did not restore",
-        "report.real_loss_revisions": "the number of discarded revisions, or null if it is unknown; never a lower bound",
-        "report.safety_snapshot": "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; "
-        "empty if none was taken",
-        "unencrypted_copies": "the `path`, `size_bytes` and `recovery_id` of each copy of etcd's data that this cluster's "
-        "recoveries have left on this machine",
+        "report.real_loss_revisions": (
+            "the number of discarded revisions, or null if it is unknown; never a lower bound"
+        ),
+        "report.safety_snapshot": (
+            "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; empty if none was "
+            "taken"
+        ),
+        "unencrypted_copies": (
+            "the `path`, `size_bytes` and `recovery_id` of each copy of etcd's data that this cluster's recoveries "
+            "have left on this machine"
+        ),
     },
     "recover status": {
         "now": _SEEN_NOW,
@@ -317,14 +348,22 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "version": "with `--watch`, each change prints one document on a single line",
         "severity": Severity,
         "quorum.verdict": (QuorumVerdict, "see [health](concepts/health-checks.md#quorum-status)"),
-        "defragmented": "the last [defragmentation](how-to/defragment.md) of each member; `after_bytes` is null if it failed",
+        "defragmented": (
+            "the last [defragmentation](how-to/defragment.md) of each member; `after_bytes` is null if it failed"
+        ),
     },
     "recover release": {"started": "the pods that were blocked by the scheduling gate"},
     "members defragment": {
         "plan": "the plan before the first member was defragmented; `skipped` gives the reason for skipping a member",
-        "obstacle": "the condition that [prevented or stopped](concepts/defragmentation.md#safety-checks) the defragmentation, or null",
+        "obstacle": (
+            "the condition that [prevented or stopped](concepts/defragmentation.md#safety-checks) the "
+            "defragmentation, or null"
+        ),
         "obstacle.reason": Reason,
-        "alarm": "the [NOSPACE alarm](how-to/defragment.md#disarm-the-nospace-alarm) if it is still active, with the step that clears it; else null",
+        "alarm": (
+            "the [NOSPACE alarm](how-to/defragment.md#disarm-the-nospace-alarm) if it is still active, with the step "
+            "that clears it; else null"
+        ),
     },
     "doctor": {
         "has_quorum": "null if no member could be queried",
@@ -376,7 +415,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "readiness": {
         "recoverable": (Recoverable, "[why](concepts/recovery-readiness.md)"),
         "as_of": "when the store was last read",
-        "loss_at_worst_seconds": "the data loss window just before the next snapshot is verified, or null if no snapshot is scheduled",
+        "loss_at_worst_seconds": (
+            "the data loss window just before the next snapshot is verified, or null if no snapshot is scheduled"
+        ),
         "estimate.basis": (
             RtoBasis,
             "either measured in a drill and scaled by database size, or based on typical rates",
@@ -403,7 +444,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "report file": {
         "answer": (Answer, "unknown means that no data is available"),
         "since": "the start of the reporting period, which lasts until `until`",
-        "snapshots.kept": "the number of retained snapshots; `encrypted` is the number of those snapshots that are encrypted",
+        "snapshots.kept": (
+            "the number of retained snapshots; `encrypted` is the number of those snapshots that are encrypted"
+        ),
         "rpo.kept_share": "the fraction of the time with data in which the RPO was met",
         "rpo.gaps.end": "null if the gap was ongoing",
         "rpo.gaps.seconds": "the duration of the gap within the month",

@@ -1,7 +1,7 @@
-"""`python -m tools.answers_page`: write docs/reference/json-output.md from the answers that tests have recorded.
+"""Generate docs/reference/json-output.md from recorded command output: `python -m tools.answers_page`.
 
-The answers are in tests/scenarios/answers.json, the evidence of findings is in evidence.json beside it
-(`scenarios.documented_json` says how they get there), and what keys mean is in `tools.answer_keys`. A test fails when the page differs.
+The tests record the output in tests/scenarios/answers.json and the evidence of findings in evidence.json (see
+`scenarios.documented_json`). The key descriptions are in `tools.answer_keys`. A test fails if the page is out of date.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .reference import REFERENCE, linked
 PAGE = REFERENCE / "json-output.md"
 RECORD = Path(__file__).resolve().parents[1] / "tests" / "scenarios" / "answers.json"
 EVIDENCE = RECORD.with_name("evidence.json")
-"""The keys that the evidence of a finding may have, by its code."""
+"""The file that lists the possible evidence keys for each finding code."""
 _COLUMNS = 120
 
 _INTRODUCTION = """\
@@ -47,44 +47,50 @@ In the examples, lists and maps have one entry, and `…` marks omitted text. A 
 
 
 def page() -> str:
-    """Return the whole page."""
-    answers = json.loads(RECORD.read_text("utf-8"))
-    commands = [name for name in answers if not name.startswith("<")]
-    objects = [name for name in answers if name.startswith("<")]
-    parts = [_INTRODUCTION, *(_section(f"## {name}", name, answers[name]) for name in commands)]
-    parts += ["## Common objects\n", *(_section(f"### {name.strip('<>')}", name, answers[name]) for name in objects)]
+    outputs = json.loads(RECORD.read_text("utf-8"))
+    commands = [name for name in outputs if not name.startswith("<")]
+    objects = [name for name in outputs if name.startswith("<")]
+    parts = [_INTRODUCTION, *(_section(f"## {name}", name, outputs[name]) for name in commands)]
+    parts += ["## Common objects\n", *(_section(f"### {name.strip('<>')}", name, outputs[name]) for name in objects)]
     return "\n".join([*parts, "### evidence of a finding\n", "| Code | Keys |", "| --- | --- |", *_evidence(), ""])
 
 
 def _evidence() -> Iterator[str]:
-    """Yield a row for all codes that have the same evidence."""
+    """Yield one table row for each group of finding codes with the same evidence keys."""
     codes: dict[str, list[str]] = {}
     for code, keys in json.loads(EVIDENCE.read_text("utf-8")).items():
         codes.setdefault(", ".join(f"`{key}`" for key in keys), []).append(f"`{code}`")
-    yield from (f"| {', '.join(of_these)} | {keys} |" for keys, of_these in codes.items())
+    yield from (f"| {', '.join(group)} | {keys} |" for keys, group in codes.items())
 
 
 def _section(heading: str, name: str, answer: Any) -> str:
-    said = MEANINGS.get(name.partition(", ")[0], {})
-    rows = [row for key, meaning in said.items() for row in _rows(key, meaning)]
+    descriptions = MEANINGS.get(name.partition(", ")[0], {})
+    rows = [row for key, description in descriptions.items() for row in _rows(key, description)]
     table = ["| Key | Description |", "| --- | --- |", *rows, ""] if rows else []
     return linked("\n".join([heading, "", "```json", *_lines(answer), "```", "", *table]))
 
 
-def _rows(key: str, meaning: Meaning) -> Iterator[str]:
-    """Yield the row of a key, and one for each of its words that its enumeration explains."""
-    words, more = (
-        meaning if isinstance(meaning, tuple) else ((), meaning) if isinstance(meaning, str) else (meaning, "")
-    )
-    yield f"| `{key}` | {'; '.join(filter(None, (', '.join(f'`{word}`' for word in words), more)))} |"
-    if words:
-        explained = _explained(words)
-        yield from (f"| `{key}`: `{word}` | {explained[word.name]} |" for word in words if word.name in explained)
+def _rows(key: str, description: Meaning) -> Iterator[str]:
+    """Yield the table row for a key, followed by a row for each of its documented enum values."""
+    if isinstance(description, str):
+        yield f"| `{key}` | {description} |"
+        return
+
+    enum_type, note = description if isinstance(description, tuple) else (description, "")
+    summary = ", ".join(f"`{member}`" for member in enum_type)
+    if note:
+        summary += f"; {note}"
+    yield f"| `{key}` | {summary} |"
+
+    docstrings = _explained(enum_type)
+    for member in enum_type:
+        if member.name in docstrings:
+            yield f"| `{key}`: `{member}` | {docstrings[member.name]} |"
 
 
-def _explained(words: type[StrEnum]) -> dict[str, str]:
-    """Return the text below each member of an enumeration."""
-    [definition] = ast.parse(inspect.getsource(words)).body
+def _explained(enum_type: type[StrEnum]) -> dict[str, str]:
+    """Return the docstrings of an enum's members, keyed by member name."""
+    [definition] = ast.parse(inspect.getsource(enum_type)).body
     return {
         member.targets[0].id: " ".join(text.value.value.split())
         for member, text in itertools.pairwise(definition.body)
@@ -93,19 +99,19 @@ def _explained(words: type[StrEnum]) -> dict[str, str]:
 
 
 def _lines(value: Any, *, before: str = "", indent: int = 0, after: str = "") -> Iterator[str]:
-    """Yield JSON in lines that can be read: each as full as it gets, and broken where something begins."""
-    whole = f"{' ' * indent}{before}{json.dumps(value, ensure_ascii=False)}{after}"
-    if len(whole) <= _COLUMNS or not isinstance(value, dict | list) or not value:
-        yield whole
+    """Format a value as compact JSON, with as many complete items on each line as fit."""
+    single_line = f"{' ' * indent}{before}{json.dumps(value, ensure_ascii=False)}{after}"
+    if len(single_line) <= _COLUMNS or not isinstance(value, dict | list) or not value:
+        yield single_line
         return
-    begin, end = "{}" if isinstance(value, dict) else "[]"
-    items = list(value.items()) if isinstance(value, dict) else [("", each) for each in value]
-    yield f"{' ' * indent}{before}{begin}"
+    opening, closing = "{}" if isinstance(value, dict) else "[]"
+    items = list(value.items()) if isinstance(value, dict) else [("", item) for item in value]
+    yield f"{' ' * indent}{before}{opening}"
     line = ""
-    for number, (key, each) in enumerate(items):
+    for number, (key, item) in enumerate(items):
         comma = "," if number < len(items) - 1 else ""
         name = f"{json.dumps(key)}: " if key else ""
-        lines = list(_lines(each, before=name, indent=indent + 2, after=comma))
+        lines = list(_lines(item, before=name, indent=indent + 2, after=comma))
         if line and (len(lines) > 1 or len(line) + len(lines[0].strip()) + 1 > _COLUMNS):
             yield line
             line = ""
@@ -115,7 +121,7 @@ def _lines(value: Any, *, before: str = "", indent: int = 0, after: str = "") ->
             line = f"{line} {lines[0].strip()}" if line else lines[0]
     if line:
         yield line
-    yield f"{' ' * indent}{end}{after}"
+    yield f"{' ' * indent}{closing}{after}"
 
 
 if __name__ == "__main__":

@@ -1,12 +1,13 @@
-"""`python -m tools.chart_checks`: write charts/etcd-dr/files/checks.yaml, by which the chart reads `config` before helm installs.
+"""Generate charts/etcd-dr/files/checks.yaml: `python -m tools.chart_checks`.
 
-A schema can only say "does not match pattern". So what is written in a way of its own (schedules, durations, time zones,
-names, addresses) is checked by a template, whose message says what to write instead.
+The chart uses this file to validate `config` before Helm installs anything. A JSON schema can only report "does not
+match pattern", so a template checks schedules, durations, time zones, names and addresses, and suggests a fix.
 
-- Which field is of which kind is found by asking the configuration's models: a field is of a kind when it takes the
-  kind's `right` and refuses its `wrong`. A new field is checked without a word here.
-- A pattern takes at least what the program takes. What it lets through ends the new pod, and the old one goes on.
-- What people bring from elsewhere, such as a sixth field of cron, has a sentence of its own (`but`).
+Formats are detected by probing the configuration models. A field has a format if it accepts the format's valid examples
+and rejects its invalid examples, so new fields are covered automatically.
+
+A pattern must accept every value that etcd-dr accepts. Accepting an invalid value is harmless, because the new pod
+fails to start and the old pod keeps running.
 """
 
 from __future__ import annotations
@@ -42,11 +43,17 @@ _HEADER = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kind:
-    """How something is written. `mistake` follows the place and the value in a message, and says what to write.
+    """The validation rules for one format of configuration value, such as a duration.
 
-    `but`: patterns of what is refused with a mistake of its own, before `pattern` is asked.
-    `separator`: where one text may hold several, a pattern of what stands between, whose group belongs to the next.
-    `multiple_of`: seconds, of a duration. `is_secret`: the value may be one in the wrong place, and is not repeated.
+    Attributes:
+        pattern: A regular expression that every valid value matches.
+        message: The error text, which is printed after the field's path and value.
+        valid_examples: Values that a field of this format accepts.
+        invalid_examples: Values that a field of this format rejects.
+        special_cases: Patterns of common errors, such as a sixth cron field, with messages that override `message`.
+        separator: A pattern that splits a string into values. Its capture group is part of the next value.
+        multiple_of: For a duration, the number of seconds by which it must be divisible.
+        is_secret: Whether to omit the value from messages, because it may be a misplaced secret.
     """
 
     pattern: str
@@ -60,7 +67,7 @@ class Kind:
 
 
 _UNITS = ["ms", "s", "sec", "m", "min", "h", "hr", "hour", "d", "day", "w", "week", "M", "mo", "month", "y", "year"]
-"""Words that may be units; the program is asked which are."""
+"""Candidate duration units. The chart accepts only the units that `parse_duration` accepts."""
 
 
 _PORT = "0*(?:[0-9]{1,4}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
@@ -71,12 +78,14 @@ _NETWORK = (
 )
 _SOME = "[0-9.]*[1-9][0-9.]*"
 _NO_BRACKETS = {
-    r"(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:": "contains an IPv6 address without brackets; use the form https://[fd00::5]:2379"
+    r"(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:": (
+        "contains an IPv6 address without brackets; use the form https://[fd00::5]:2379"
+    )
 }
 
 
 def _cron_field(number: str, *others: str) -> str:
-    """Return the pattern of a field: what cronsim reads, and ranges that end before they begin."""
+    """Return the pattern for one cron field. It accepts cronsim's syntax, but does not reject descending ranges."""
     term = f"(?:(?:[*]|{number}(?:-{number})?)(?:/0*[1-9][0-9]*)?{''.join(f'|{other}' for other in others)})"
     return f"{term}(?:,{term})*"
 
@@ -91,22 +100,28 @@ def _cron() -> str:
         _cron_field(month),
         _cron_field(weekday, "0*[0-7]L", f"{weekday}#0*[1-5]"),
     )
-    spelled = r"\s+".join(rf"(?:[?]|{field})" for field in fields)
+    five_fields = r"\s+".join(rf"(?:[?]|{field})" for field in fields)
     interval = rf"(?:@?every\s+)?(?:[0-9.]+\s*(?:{'|'.join(_units())})\s*)+"
-    return rf"(?i)^\s*(?:@?(?:{'|'.join(alias[1:] for alias in CRON_ALIASES)})|{interval}|{spelled})\s*$"
+    return rf"(?i)^\s*(?:@?(?:{'|'.join(alias[1:] for alias in CRON_ALIASES)})|{interval}|{five_fields})\s*$"
 
 
 def _cron_mistakes() -> dict[str, str]:
-    """Return what other schedulers take, and days that never come (where a weekday is named, that one counts too)."""
+    """Return patterns and error messages for other schedulers' syntax and for dates that do not exist.
 
-    def only(days: str, months: str) -> str:
+    A nonexistent date is allowed if a weekday is also specified, because cron runs when either field matches.
+    """
+
+    def date_pattern(days: str, months: str) -> str:
         return rf"0*{days}(?:-0*3[01])?(?:/0*1)?(?:,0*{days})*\s+(?:{months})(?:,(?:{months}))*"
 
-    short = "0*(?:2|4|6|9|11)|FEB|APR|JUN|SEP|NOV"
+    short_months = "0*(?:2|4|6|9|11)|FEB|APR|JUN|SEP|NOV"
+    nonexistent_date = f"{date_pattern('3[01]', '0*2|FEB')}|{date_pattern('31', short_months)}"
     return {
         r"^\s*(?:CRON_)?TZ=": "must not include a time zone; set time_zone at the same level as cron",
-        r"^\s*[-0-9*,/?]+\s+(?:\S+\s+){4}\S+\s*$": "has six fields, but seconds and years are not supported; use the five fields from minute to day of week",
-        rf"(?i)^\s*\S+\s+\S+\s+(?:{only('3[01]', '0*2|FEB')}|{only('31', short)})\s+[*?]\S*\s*$": (
+        r"^\s*[-0-9*,/?]+\s+(?:\S+\s+){4}\S+\s*$": (
+            "has six fields, but seconds and years are not supported; use the five fields from minute to day of week"
+        ),
+        rf"(?i)^\s*\S+\s+\S+\s+(?:{nonexistent_date})\s+[*?]\S*\s*$": (
             "never runs, because that day does not exist in the specified months; use a day up to 28, or L for the "
             "last day of the month"
         ),
@@ -114,19 +129,22 @@ def _cron_mistakes() -> dict[str, str]:
 
 
 def _intervals() -> list[dict[str, Any]]:
-    """Return the intervals that five fields can mean, in seconds, the shortest one first."""
-    found = []
+    """Return the intervals that a five-field cron expression can represent, shortest first."""
+    intervals = []
     for minutes in range(1, 24 * 60 + 1):
         with suppress(ValueError):
-            found.append({"seconds": minutes * 60, "fields": check_cron(f"{minutes}m")})
-    return found
+            intervals.append({"seconds": minutes * 60, "fields": check_cron(f"{minutes}m")})
+    return intervals
 
 
 def _gaps() -> dict[str, float]:
-    """Return the seconds between two runs of common schedules, with 0 for a single minute or hour."""
+    """Return the shortest interval, in seconds, between the runs of each common schedule.
+
+    In the keys, 0 represents any fixed minute or hour.
+    """
     common = ["* * * * *", "0 * * * *", "0 0 * * *", "0 0 * * 0", "0 0 1 * *"]
     common += [f"*/{minutes} * * * *" for minutes in range(1, 60)] + [f"0 */{hours} * * *" for hours in range(1, 24)]
-    return {each: int(shortest_gap(check_cron(each)).total_seconds()) for each in [*CRON_ALIASES, *common]}
+    return {schedule: int(shortest_gap(check_cron(schedule)).total_seconds()) for schedule in [*CRON_ALIASES, *common]}
 
 
 _LETTERS = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
@@ -134,63 +152,64 @@ _FEEDBACK = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
 
 
 def _checksum() -> dict[str, Any]:
-    """Return the tables by which a template tells a mistyped age key: the checksum of bech32 (BIP 173), in its letters.
+    """Return the lookup tables with which the chart verifies the Bech32 checksum (BIP 173) of an age key.
 
-    `begin` is the state after `age`, `xor` has a row for each letter, and `feedback` what a letter that leaves adds.
+    All values use the Bech32 alphabet. `begin` is the checksum state after the prefix `age`. `xor` contains the XOR of
+    each pair of characters. `feedback` contains the value to mix in for each character that is shifted out.
     """
 
-    def spelled(state: int) -> str:
+    def encode_state(state: int) -> str:
         return "".join(_LETTERS[state >> shift & 31] for shift in range(25, -1, -5))
 
     feedback = [
-        functools.reduce(operator.xor, (each for bit, each in enumerate(_FEEDBACK) if letter >> bit & 1), 0)
+        functools.reduce(operator.xor, (generator for bit, generator in enumerate(_FEEDBACK) if letter >> bit & 1), 0)
         for letter in range(32)
     ]
     state = 1
-    for value in [*(ord(each) >> 5 for each in "age"), 0, *(ord(each) & 31 for each in "age")]:
+    for value in [*(ord(char) >> 5 for char in "age"), 0, *(ord(char) & 31 for char in "age")]:
         state = (state & 0x1FFFFFF) << 5 ^ value ^ feedback[state >> 25]
     return {
-        "begin": spelled(state),
+        "begin": encode_state(state),
         "letters": _LETTERS,
-        "xor": ["".join(_LETTERS[one ^ other] for other in range(32)) for one in range(32)],
-        "feedback": [spelled(each) for each in feedback],
+        "xor": ["".join(_LETTERS[row ^ column] for column in range(32)) for row in range(32)],
+        "feedback": [encode_state(value) for value in feedback],
     }
 
 
 def _time_zones() -> str:
-    """Return the names of the release of tzdata that tests and image are locked to, region by region."""
+    """Return a pattern that matches the time zone names of the tzdata release in the lock files."""
     names = sorted(files("tzdata").joinpath("zones").read_text(encoding="utf-8").split())
-    regions = groupby(names, key=lambda name: name.rpartition("/")[0])
-    spelled = (
-        f"{re.escape(region)}/(?:{'|'.join(re.escape(name.rpartition('/')[2]) for name in of_region)})"
-        if region
-        else "|".join(re.escape(name) for name in of_region)
-        for region, of_region in regions
-    )
-    # Debian has every zone twice more, and the machine's own.
-    return f"^(?:localtime|posixrules|(?:posix/|right/)?(?:{'|'.join(spelled)}))$"
+    alternatives = []
+    for region, zones in groupby(names, key=lambda name: name.rpartition("/")[0]):
+        locations = "|".join(re.escape(zone.rpartition("/")[2]) for zone in zones)
+        alternatives.append(f"{re.escape(region)}/(?:{locations})" if region else locations)
+    # Debian also provides the local zone, and a copy of every zone under posix/ and right/.
+    return f"^(?:localtime|posixrules|(?:posix/|right/)?(?:{'|'.join(alternatives)}))$"
 
 
 def _units() -> dict[str, float]:
-    """Return the seconds of each word that the program takes as a unit."""
-    found = {}
+    """Return the length in seconds of each duration unit that etcd-dr accepts."""
+    seconds = {}
     for unit in _UNITS:
         with suppress(ValueError):
-            found[unit] = parse_duration(f"1{unit}").total_seconds()
-    return found
+            seconds[unit] = parse_duration(f"1{unit}").total_seconds()
+    return seconds
 
 
 def _durations(*, is_positive: bool) -> str:
-    """Return the pattern of `1h30m`, in which spaces may stand anywhere. Capitals count in `M` alone, which is a month."""
-    words = "|".join(unit for unit in _units() if unit != "m")
-    unit = f"(?:m|(?i:{words})) *"
+    """Return the pattern for a duration such as `1h30m`, with optional spaces.
+
+    Units are case-insensitive, except that `M` is rejected because it means months.
+    """
+    unit_names = "|".join(unit for unit in _units() if unit != "m")
+    unit = f"(?:m|(?i:{unit_names})) *"
     part = rf"[0-9 ]+(?:\.[0-9 ]+)?{unit}"
-    more = rf"(?:[0-9 ]*[1-9][0-9 ]*(?:\.[0-9 ]+)?|[0-9 ]+\.[0-9 ]*[1-9][0-9 ]*){unit}"
-    return rf"^\s*(?:{part})*{more}(?:{part})*\s*$" if is_positive else rf"^\s*(?:{part})+\s*$"
+    nonzero_part = rf"(?:[0-9 ]*[1-9][0-9 ]*(?:\.[0-9 ]+)?|[0-9 ]+\.[0-9 ]*[1-9][0-9 ]*){unit}"
+    return rf"^\s*(?:{part})*{nonzero_part}(?:{part})*\s*$" if is_positive else rf"^\s*(?:{part})+\s*$"
 
 
 def _kinds() -> dict[str, Kind]:
-    """Return every kind by its name; of two that fit a field the first one counts."""
+    """Return all value formats by name. If several formats match a field, the first is used."""
     duration = "is not a valid duration; use a value such as 30s, 5m, 1h30m or 7d"
     url = Kind(
         pattern=r"^(?:https?://\S*)?$",
@@ -256,7 +275,8 @@ def _kinds() -> dict[str, Kind]:
             wrong=("5 moments", "m5"),
         ),
         "endpoint": Kind(
-            pattern=rf"(?i)^\s*https?://(?:\[[0-9a-f.]*:[0-9a-f:.]*(?:%[^\]]*)?\]|[^/@?#\s:\[\]]+):{_PORT}/?(?:[?#].*)?[\t\r\n]*$",
+            pattern=rf"(?i)^\s*https?://(?:\[[0-9a-f.]*:[0-9a-f:.]*(?:%[^\]]*)?\]|[^/@?#\s:\[\]]+)"
+            rf":{_PORT}/?(?:[?#].*)?[\t\r\n]*$",
             mistake="is not a valid etcd endpoint; use the form https://host:port, such as https://10.0.0.1:2379",
             right=("https://10.0.0.1:2379",),
             wrong=("10.0.0.1:2379", "https://10.0.0.1", "https://user:word@10.0.0.1:2379"),
@@ -332,24 +352,27 @@ def _kinds() -> dict[str, Kind]:
             wrong=("Prod Cluster", "Prod", "-prod", "prod/"),
         ),
         "recipient": Kind(
-            pattern=r"^\s*(?:(?i:age1(?:[ac-hj-np-z02-9]{58}|[a-z0-9+._-]+1[ac-hj-np-z02-9]{6,}))|(?:ssh-ed25519\s+AAAAC3NzaC1lZDI1NTE5AAAAI[A-Za-z0-9+/]{43}"
+            pattern=r"^\s*(?:(?i:age1(?:[ac-hj-np-z02-9]{58}|[a-z0-9+._-]+1[ac-hj-np-z02-9]{6,}))"
+            r"|(?:ssh-ed25519\s+AAAAC3NzaC1lZDI1NTE5AAAAI[A-Za-z0-9+/]{43}"
             r"|ssh-rsa\s+AAAAB3NzaC1yc2E[A-Za-z0-9+/]{100,}=*)(?:\s.*)?)\s*$",
             mistake="is not a valid recipient; use the complete public key from age-keygen (age1 followed by 58 "
             "characters), or an ssh-ed25519 or ssh-rsa public key. Do not use the private key",
-            separator=r",\s*(age1|ssh-)",  # the comment of an ssh key may hold a comma
+            separator=r",\s*(age1|ssh-)",  # The comment of an SSH key may contain a comma.
             is_secret=True,
         ),
     }
 
 
-def _when(said: Mapping[str, str], then: Mapping[str, str], mistake: str) -> dict[str, Any]:
-    return {"when": dict(said), "then": dict(then), "mistake": mistake}
+def _when(condition: Mapping[str, str], requirement: Mapping[str, str], message: str) -> dict[str, Any]:
+    return {"when": dict(condition), "then": dict(requirement), "mistake": message}
 
 
-def _sum(section: type[Section], times: Mapping[str, int], mistake: str, *, may_be_zero: bool = True) -> dict[str, Any]:
-    """Return the tie of durations that, each so many times, are together not below zero."""
-    usual = {name: section.model_fields[name].default.total_seconds() for name in times}
-    return {"times": dict(times), "usual": usual, "may_be_zero": may_be_zero, "mistake": mistake}
+def _sum(
+    section: type[Section], weights: Mapping[str, int], message: str, *, may_be_zero: bool = True
+) -> dict[str, Any]:
+    """Return a constraint that a weighted sum of duration fields must not be negative."""
+    defaults = {name: section.model_fields[name].default.total_seconds() for name in weights}
+    return {"times": dict(weights), "usual": defaults, "may_be_zero": may_be_zero, "mistake": message}
 
 
 _SAID = "."
@@ -473,95 +496,111 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
         ),
     ],
 }
-"""Fields that go together (`together`), of which the first needs the second (`needs`), and of which exactly one is given
-(`one`); patterns that some must match where others match theirs (`when`, `then`); durations that bound each other (`times`); a list
-that names nothing twice (`distinct`)."""
+"""Constraints between the fields of a section.
+
+- `together`: Either both fields or neither must be set.
+- `needs`: The first field requires the second.
+- `one`: Exactly one of the fields must be set.
+- `when`, `then`: If the fields in `when` match their patterns, the fields in `then` must also match.
+- `times`: The weighted sum of the durations must not be negative.
+- `distinct`: The list must not contain duplicates.
+"""
 
 _BEYOND_THE_MODELS: dict[str, Any] = {
     "encryption": {"recipients": "recipient"},
     "stores": {"s3": {"object_lock_for": "whole_days"}},
 }
-"""What the operator refuses when it starts, and what a section checks as a whole."""
+"""Formats that probing cannot detect, because they are checked at operator startup or by a section's validator."""
 
 
 class _Plain(yaml.SafeDumper):
-    """Writes a value as often as it is there, without anchors."""
+    """A YAML dumper that repeats values instead of using anchors and aliases."""
 
     def ignore_aliases(self, _data: Any) -> bool:
         return True
 
 
 def checks_text() -> str:
-    """Return the file as it should be in the chart."""
-    kinds = _kinds()
+    """Return the contents of checks.yaml."""
+    formats = _kinds()
     values = yaml.safe_load((CHECKS.parents[1] / "values.yaml").read_text(encoding="utf-8"))
-    found = {
+    checks = {
         "sections": dict(sections_with_defaults(values)),
         "other_names": OTHER_NAMES,
-        "kinds": {name: _said(kind) for name, kind in kinds.items()},
-        "config": _rules(Config, kinds),
+        "kinds": {name: _said(value_format) for name, value_format in formats.items()},
+        "config": _rules(Config, formats),
         "gaps": _gaps(),
         "intervals": _intervals(),
         "seconds": _units(),
         "checksum": _checksum(),
         "numbers": {
-            name: n for names in (SYMBOLIC_DAYS, ["", *SYMBOLIC_MONTHS]) for n, name in enumerate(names) if name
+            **{day: number for number, day in enumerate(SYMBOLIC_DAYS)},
+            **{month: number for number, month in enumerate(SYMBOLIC_MONTHS, start=1)},
         },
     }
-    return _HEADER + yaml.dump(found, Dumper=_Plain, sort_keys=False, allow_unicode=True, width=1_000_000)
+    return _HEADER + yaml.dump(checks, Dumper=_Plain, sort_keys=False, allow_unicode=True, width=1_000_000)
 
 
-def _said(kind: Kind) -> dict[str, Any]:
-    said = (
-        ("but", dict(kind.but)),
-        ("separator", kind.separator),
-        ("multiple_of", kind.multiple_of),
-        ("is_secret", kind.is_secret),
+def _said(value_format: Kind) -> dict[str, Any]:
+    optional_fields = (
+        ("but", dict(value_format.but)),
+        ("separator", value_format.separator),
+        ("multiple_of", value_format.multiple_of),
+        ("is_secret", value_format.is_secret),
     )
-    return {"pattern": kind.pattern, "mistake": kind.mistake, **{key: value for key, value in said if value}}
+    return {
+        "pattern": value_format.pattern,
+        "mistake": value_format.mistake,
+        **{key: value for key, value in optional_fields if value},
+    }
 
 
 def _rules(
-    section: type[Section], kinds: Mapping[str, Kind], beyond: Mapping[str, Any] = _BEYOND_THE_MODELS
+    section: type[Section], formats: Mapping[str, Kind], overrides: Mapping[str, Any] = _BEYOND_THE_MODELS
 ) -> dict[str, Any]:
-    """Return the kind of each field that has one, and the same for each section below; an entry of a list is as the list."""
-    found: dict[str, Any] = {}
+    """Return the format names of a section's fields and the section's constraints, including nested sections.
+
+    The rules of a list apply to each of its entries.
+    """
+    section_rules: dict[str, Any] = {}
     for name, field in section.model_fields.items():
-        if below := section_of(field.annotation):
-            rules: Any = _rules(below, kinds, beyond.get(name, {}))
+        if subsection := section_of(field.annotation):
+            rules: Any = _rules(subsection, formats, overrides.get(name, {}))
         elif _is_file(field.annotation):
             rules = "file"
         else:
-            rules = beyond.get(name) or next((each for each in kinds if _is_of(kinds[each], section, name)), None)
+            rules = overrides.get(name) or next(
+                (candidate for candidate in formats if _is_of(formats[candidate], section, name)), None
+            )
             rules = "secret_url" if rules == "url" and not field.repr else rules
         if rules:
-            found[name] = rules
-    return {**found, "ties": _TIES[section]} if section in _TIES else found
+            section_rules[name] = rules
+    return {**section_rules, "ties": _TIES[section]} if section in _TIES else section_rules
 
 
 def _is_file(annotation: object) -> bool:
     return annotation is Path or any(map(_is_file, get_args(annotation)))
 
 
-def _is_of(kind: Kind, section: type[Section], field: str) -> bool:
-    return bool(kind.right) and _is_written(section, field, right=kind.right, wrong=kind.wrong)
+def _is_of(value_format: Kind, section: type[Section], field: str) -> bool:
+    return bool(value_format.right) and _is_written(section, field, right=value_format.right, wrong=value_format.wrong)
 
 
 def _is_written(section: type[Section], field: str, *, right: Iterable[str], wrong: Iterable[str]) -> bool:
-    """Tell whether a field takes all that is right, and nothing that is wrong."""
-    refused = [_refusals(section, field, text) for text in right]
-    return not any((field,) in each for each in refused) and all(
-        _refusals(section, field, text) - refused[0] for text in wrong
-    )
+    """Return whether a field accepts all valid examples and rejects all invalid examples."""
+    errors_for_valid = [_refusals(section, field, text) for text in right]
+    if any((field,) in locations for locations in errors_for_valid):
+        return False
+    return all(_refusals(section, field, text) - errors_for_valid[0] for text in wrong)
 
 
 def _refusals(section: type[Section], field: str, text: str) -> set[tuple[int | str, ...]]:
-    """Return where a section of this field alone is refused, but for what is missing beside it."""
+    """Validate a section with only this field set, and return the error locations. Missing fields are ignored."""
     is_list = get_origin(section.model_fields[field].annotation) is tuple
     try:
         section.model_validate({field: [text] if is_list else text})
     except ValidationError as error:
-        return {mistake["loc"][:1] for mistake in error.errors() if mistake["type"] != "missing"}
+        return {detail["loc"][:1] for detail in error.errors() if detail["type"] != "missing"}
     return set()
 
 

@@ -1,7 +1,7 @@
-"""`python -m tools.chart_schema`: write charts/etcd-dr/values.schema.json.
+"""Generate charts/etcd-dr/values.schema.json: `python -m tools.chart_schema`.
 
-What stands below `config` is the configuration model itself, so an unknown key there is refused by helm before anything
-is installed; the rest is written here. A test fails when the file and this differ.
+The schema for `config` is derived from the configuration model, so Helm rejects unknown keys before it installs
+anything. This module defines the schema for the other values. A test fails if the file is out of date.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ OTHER_NAMES = {
     "volumeMounts": "extraVolumeMounts",
     "volumes": "extraVolumes",
 }
-"""What other charts call something, and what to write here. Helm takes them, so that a template can say so."""
+"""Value names that are common in other charts, mapped to their equivalents in this chart.
+
+The schema accepts these names so that a template can reject them with a helpful message.
+"""
 
 _PORT: dict[str, Any] = {"type": "integer", "minimum": 1, "maximum": 65535}
 _NAMES: dict[str, Any] = {"type": "array", "items": {"type": "string", "pattern": "^([a-z0-9-]+/)?[a-z0-9.-]+$"}}
@@ -73,7 +76,7 @@ VALUES = _section(
     image=_section(
         registry=_TEXT,
         repository={"type": "string", "minLength": 1},
-        # YAML makes a number of 12; _checks.tpl refuses the others, because 1.10 would be 1.1.
+        # YAML parses a tag such as 12 as a number. _checks.tpl rejects decimals, because 1.10 would become 1.1.
         tag={"type": ["string", "number"]},
         digest={"type": "string", "pattern": "^(sha256:[0-9a-f]{64})?$"},
         pullPolicy={"enum": ["Always", "IfNotPresent", "Never"]},
@@ -91,7 +94,7 @@ VALUES = _section(
     ),
     talos=_section(
         serviceAccount=_BOOL,
-        # Never os:admin or os:operator: the pod only reads.
+        # The pod only reads, so os:admin and os:operator are not allowed.
         roles={"type": "array", "minItems": 1, "items": {"enum": ["os:etcd:backup", "os:reader"]}},
     ),
     env={"type": ["array", "object"]},
@@ -178,33 +181,34 @@ VALUES = _section(
     # values.yaml, because a condition that is set overrides the parent's tags.
     enabled={"type": ["boolean", "null"]},
     tags={"type": ["object", "null"]},
-    # Helm puts these in by itself.
+    # Helm adds this key automatically.
     **{"global": {"type": ["object", "null"]}},
     **{name: {} for name in OTHER_NAMES},
 )
 
 
-_THRESHOLDS = sorted(each.name for each in fields(Thresholds))
+_THRESHOLDS = sorted(field.name for field in fields(Thresholds))
 
 
 def sections_with_defaults(
-    values: Mapping[str, Any], schema: Mapping[str, Any] = VALUES, place: str = ""
+    values: Mapping[str, Any], schema: Mapping[str, Any] = VALUES, prefix: str = ""
 ) -> Iterator[tuple[str, Any]]:
-    """Yield the place and the defaults of each section of the chart's values, an outer one before those in it.
+    """Yield the path and the default value of each section of the chart's values, parents first.
 
-    Other mappings and lists are empty: null takes their defaults away. `resources` may be nothing at all.
+    Free-form mappings and lists get an empty value, so that users can clear their defaults with null. `resources` is
+    skipped because it may be unset.
     """
     for name, value in values.items():
-        below = schema["properties"].get(name, {})
-        if "properties" in below and name != "resources":
-            yield f"{place}{name}", value
-            yield from sections_with_defaults(value, below, f"{place}{name}.")
+        nested = schema["properties"].get(name, {})
+        if "properties" in nested and name != "resources":
+            yield f"{prefix}{name}", value
+            yield from sections_with_defaults(value, nested, f"{prefix}{name}.")
         elif isinstance(value, dict | list) and name != "resources":
-            yield f"{place}{name}", type(value)()
+            yield f"{prefix}{name}", type(value)()
 
 
 def schema_text() -> str:
-    """Return the schema as it should be in the chart."""
+    """Return the contents of values.schema.json."""
     config = _plain(Config.model_json_schema(ref_template="#/$defs/{model}"))
     definitions = config.pop("$defs")
     for section in sections():
@@ -240,7 +244,8 @@ def _explain_unknown_keys(schema: Any) -> Any:
         return schema
     explained = {keyword: _explain_unknown_keys(value) for keyword, value in schema.items()}
     if schema.get("additionalProperties") is False:
-        # The keys of OTHER_NAMES have an empty rule. The schema accepts them only so that a template can reject them.
+        # The keys of FOREIGN_VALUE_NAMES have an empty rule. The schema accepts them only so that a template can reject
+        # them.
         valid_keys = ", ".join(sorted(key for key, rule in schema["properties"].items() if rule))
         explained["additionalProperties"] = {
             "const": f"removed or renamed, because its key is unknown. Valid keys: {valid_keys}"
@@ -249,29 +254,29 @@ def _explain_unknown_keys(schema: Any) -> Any:
 
 
 def sections(section: type[Section] = Config) -> Iterator[type[Section]]:
-    """Yield a section and all below it."""
+    """Yield a section class and all nested section classes."""
     yield section
     for field in section.model_fields.values():
-        if below := section_of(field.annotation):
-            yield from sections(below)
+        if nested := section_of(field.annotation):
+            yield from sections(nested)
 
 
 def section_of(annotation: object) -> type[Section] | None:
-    """Return the section that a field holds, alone, in a list, or not at all."""
+    """Return the section class in a type annotation, looking inside lists and unions, or None if it has no section."""
     if isinstance(annotation, type) and issubclass(annotation, Section):
         return annotation
-    return next((found for each in get_args(annotation) if (found := section_of(each))), None)
+    return next((section for argument in get_args(annotation) if (section := section_of(argument))), None)
 
 
 def _takes_one_text(section: type[Section], field: str) -> bool:
-    """Tell whether a list of texts may be written as one text, such as endpoints with commas between them."""
+    """Return whether a list of strings may be written as one string, such as comma-separated endpoints."""
     return section_of(section.model_fields[field].annotation) is None and _takes_for_a_list(section, field, "text")
 
 
 def _takes_one_mapping(section: type[Section], field: str) -> bool:
-    """Tell whether a list of sections may be written as its only one."""
-    is_of_sections = section_of(section.model_fields[field].annotation) is not None
-    return is_of_sections and _takes_for_a_list(section, field, {"name": "text"})
+    """Return whether a list of sections may be written as a single mapping."""
+    contains_sections = section_of(section.model_fields[field].annotation) is not None
+    return contains_sections and _takes_for_a_list(section, field, {"name": "text"})
 
 
 def _takes_for_a_list(section: type[Section], field: str, value: object) -> bool:
@@ -280,31 +285,43 @@ def _takes_for_a_list(section: type[Section], field: str, value: object) -> bool
     try:
         section.model_validate({field: value})
     except ValidationError as error:
-        return not any(mistake["loc"] == (field,) and mistake["type"] == "tuple_type" for mistake in error.errors())
+        return not any(detail["loc"] == (field,) and detail["type"] == "tuple_type" for detail in error.errors())
     return True
 
 
 def _plain(schema: Any) -> Any:
-    """Return the schema without what helm cannot use: titles, defaults, and formats that are not what we read."""
+    """Return the schema without titles, defaults and formats.
+
+    Helm does not use titles or defaults, and the standard formats differ from the syntax that etcd-dr accepts.
+    """
     if isinstance(schema, dict):
         dropped = ("title", "default", "format") if "properties" not in schema else ("default", "format")
-        kept = {key: _plain(value) for key, value in schema.items() if key not in dropped or isinstance(value, dict)}
+        simplified = {
+            key: _plain(value) for key, value in schema.items() if key not in dropped or isinstance(value, dict)
+        }
         if isinstance(schema.get("title"), str):
-            kept.pop("title", None)
-        return _or_null(kept)
-    return [_plain(each) for each in schema] if isinstance(schema, list) else schema
+            simplified.pop("title", None)
+        return _or_null(simplified)
+    return [_plain(entry) for entry in schema] if isinstance(schema, list) else schema
 
 
 def _or_null(schema: dict[str, Any]) -> dict[str, Any]:
-    """Return `anyOf: [X, null]` in other words: of that, helm says for each mistake in X that it wants null, too."""
+    """Rewrite `anyOf: [X, null]` as an equivalent schema without `anyOf`.
+
+    With `anyOf`, Helm would follow every error in X with a second error that the value is not null.
+    """
     match schema:
         case {"anyOf": [{"$ref": _} as other, {"type": "null"}]}:
-            said: dict[str, Any] = {"if": {"not": {"type": "null"}}, "then": other}
+            replacement: dict[str, Any] = {"if": {"not": {"type": "null"}}, "then": other}
         case {"anyOf": [{"type": str(kind)} as other, {"type": "null"}]}:
-            said = {**other, "type": [kind, "null"], **({"enum": [*other["enum"], None]} if "enum" in other else {})}
+            replacement = {
+                **other,
+                "type": [kind, "null"],
+                **({"enum": [*other["enum"], None]} if "enum" in other else {}),
+            }
         case _:
             return schema
-    return {**{key: value for key, value in schema.items() if key != "anyOf"}, **said}
+    return {**{key: value for key, value in schema.items() if key != "anyOf"}, **replacement}
 
 
 if __name__ == "__main__":

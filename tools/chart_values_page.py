@@ -1,7 +1,7 @@
-"""`python -m tools.chart_values_page`: write the table of values in charts/etcd-dr/README.md.
+"""Generate the table of values in charts/etcd-dr/README.md: `python -m tools.chart_values_page`.
 
-The comments of values.yaml are the reference; this only lays them out, one row for each value that is not itself a
-section. A test fails when the README and values.yaml differ, or when a value has no comment.
+The descriptions come from the comments in values.yaml. A test fails if the README is out of date, or if a value has no
+comment.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _END = "<!-- end of values -->"
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """One value: where it stands, what it is by default, and what the comment above it says."""
+    """A chart value with its dotted path, its default and its comment from values.yaml."""
 
     path: str
     default: str
@@ -30,16 +30,16 @@ class Value:
 
 
 def readme(text: str) -> str:
-    """Return the README with its table made anew."""
+    """Return the README text with a regenerated table of values."""
     before, _, rest = text.partition(_BEGIN)
     _, _, after = rest.partition(_END)
-    rows = [f"| `{each.path}` | {each.default} | {each.meaning} |".replace("\n", " ") for each in values()]
+    rows = [f"| `{value.path}` | {value.default} | {value.meaning} |".replace("\n", " ") for value in values()]
     table = "\n".join(["| Value | Default | Description |", "| --- | --- | --- |", *rows])
     return f"{before}{_BEGIN}\n\n{table}\n\n{_END}{after}"
 
 
 def values() -> tuple[Value, ...]:
-    """Return every value of values.yaml, in its order."""
+    """Return all values in values.yaml, in file order."""
     text = (CHART / "values.yaml").read_text(encoding="utf-8")
     root = yaml.compose(text)
     assert isinstance(root, yaml.MappingNode)
@@ -50,29 +50,32 @@ def _values(node: yaml.MappingNode, *, lines: list[str], above: str, said: str) 
     for key, value in node.value:
         path = f"{above}.{key.value}".removeprefix(".")
         comment = _comment(lines, key.start_mark.line)
-        # What is written on one line is one value to whoever sets it.
+        # An inline mapping is documented as a single value.
         if isinstance(value, yaml.MappingNode) and value.value and not value.flow_style:
             yield from _values(value, lines=lines, above=path, said=comment)
         else:
-            # The first of a section may be explained by the comment of the section.
-            meaning = comment or said
-            yield Value(path, _default(value), meaning.replace("|", "&#124;"))
+            # A value without a comment inherits the comment of its section.
+            description = comment or said
+            yield Value(path, _default(value), description.replace("|", "&#124;"))
 
 
 def _comment(lines: list[str], row: int) -> str:
-    """Return the comment right above a line, as one line."""
-    found: list[str] = []
+    """Return the comment block directly above a line, joined into one line."""
+    comment_lines: list[str] = []
     for line in reversed(lines[:row]):
         match = re.fullmatch(r"\s*# ?(.*)", line)
         if match is None:
             break
-        found.insert(0, match[1])
-    return " ".join(found)
+        comment_lines.insert(0, match[1])
+    return " ".join(comment_lines)
 
 
 def _default(node: yaml.Node) -> str:
-    plain = yaml.safe_load(yaml.serialize(node))
-    return "" if plain in ("", None) else f"`{json.dumps(plain) if not isinstance(plain, str) else plain}`"
+    value = yaml.safe_load(yaml.serialize(node))
+    if value in ("", None):
+        return ""
+    text = value if isinstance(value, str) else json.dumps(value)
+    return f"`{text}`"
 
 
 if __name__ == "__main__":

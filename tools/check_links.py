@@ -1,4 +1,4 @@
-"""`python -m tools.check_links`: fail if the project refers to one of its own files or headings that does not exist.
+"""Check references to the project's own files and headings: `python -m tools.check_links`.
 
 The strict build of the site checks only the links inside docs/. This check also covers the other Markdown files, links
 to the repository on GitHub, and paths such as docs/outage.md in source code, charts and deployment files.

@@ -1,6 +1,6 @@
-"""`python -m tools.code_lines`: how much code the source has, in lines without blanks, comments and docstrings, and in files.
+"""Count the source files and their lines of code: `python -m tools.code_lines`.
 
-Stubs that protoc made do not count.
+Blank lines, comments, docstrings and generated protobuf stubs are excluded.
 """
 
 from __future__ import annotations
@@ -22,14 +22,16 @@ _NO_CODE = {
 
 
 def code_lines(text: str) -> int:
-    """Return how many lines of a module have code."""
-    tokens = tokenize.generate_tokens(io.StringIO(text).readline)
-    lines = {line for each in tokens if each.type not in _NO_CODE for line in range(each.start[0], each.end[0] + 1)}
+    lines: set[int] = set()
+    for token in tokenize.generate_tokens(io.StringIO(text).readline):
+        if token.type not in _NO_CODE:
+            lines.update(range(token.start[0], token.end[0] + 1))
+
     for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) and ast.get_docstring(
-            node
-        ):
-            lines -= set(range(node.body[0].lineno, (node.body[0].end_lineno or 0) + 1))
+        can_have_docstring = isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef)
+        if can_have_docstring and ast.get_docstring(node):
+            docstring = node.body[0]
+            lines -= set(range(docstring.lineno, (docstring.end_lineno or 0) + 1))
     return len(lines)
 
 

@@ -1,6 +1,6 @@
-"""`python -m tools.commands_page`: write docs/reference/cli.md from what `--help` says of each command.
+"""Generate docs/reference/cli.md from the help text of the commands: `python -m tools.commands_page`.
 
-A test fails when the page and the commands differ.
+A test fails if the page is out of date.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ etcd-dr snapshot save --store s3://backups/etcd --recipient age1...
 
 ## Global options
 
-{everywhere}
+{global_options}
 
 - You can specify global options before or after the command name. They override the configuration file.
 - etcdctl's environment variables apply only if no configuration file describes the cluster. This prevents leftover
@@ -96,14 +96,14 @@ stop cleanly, or twice to stop immediately.
 
 ## Aliases for other tools
 
-{others}
+{aliases}
 
 Commands from other tools that change data, such as `defrag` or `snapshot restore`, have no aliases. If you enter one of
 these commands, etcd-dr prints its own equivalent command without running it.
 """
 
 _OPTION = re.compile(r"(?<![\w-])--?[a-z][\w-]*(?: (?:json\b|[A-Z]{2}[A-Z,/]*|\d+))*")
-"""An option in running text, with a value such as FILE."""
+"""Matches a command-line option in prose, including a value such as FILE."""
 _PAGES = {
     "snapshot": "how-to/take-a-snapshot",
     "snapshot sign": "how-to/sign-snapshots",
@@ -140,14 +140,13 @@ _PAGES = {
 
 
 def page() -> str:
-    """Return the whole page."""
+    # NUL temporarily replaces the spaces in an alias, so that the alias is not wrapped across lines.
     names = ", ".join(f"`{name}`".replace(" ", "\0") for name in sorted(ALIASES) if " " in name)
-    others = textwrap.fill(
+    aliases = textwrap.fill(
         f"etcd-dr accepts these read-only commands from other tools as aliases: {names}.", 120, break_on_hyphens=False
     ).replace("\0", " ")
-    return _INTRODUCTION.format(everywhere="\n".join(_everywhere()), others=others) + "".join(
-        f"\n{linked(section)}" for section in _sections()
-    )
+    introduction = _INTRODUCTION.format(global_options="\n".join(_everywhere()), aliases=aliases)
+    return introduction + "".join(f"\n{linked(section)}" for section in _sections())
 
 
 def _sections() -> Iterator[str]:
@@ -176,7 +175,7 @@ def told(command: Command) -> list[str]:
 
 
 def _marked(text: str) -> str:
-    """Return a text with its commands and options as code; what is code already stays."""
+    """Wrap command-line options in backticks, unless they are already inside a code span."""
     parts = " ".join(text.split()).split("`")
     for number in range(0, len(parts), 2):
         parts[number] = _OPTION.sub(r"`\g<0>`", parts[number])

@@ -1,7 +1,6 @@
-"""`python -m tools.configuration_page`: write docs/reference/configuration.md from the configuration model.
+"""Generate docs/reference/configuration.md: `python -m tools.configuration_page`.
 
-The field descriptions in `etcd_dr.config` are the reference; this only lays them out. A test fails when the page and
-the model differ.
+The text comes from the field descriptions in `etcd_dr.config`. A test fails if the page is out of date.
 """
 
 from __future__ import annotations
@@ -65,7 +64,7 @@ example, `log.level` refers to the `level` key in the `log` section.
 """
 
 _FEW_ROWS = 7
-"""A section with no more rows than this stands in the table of the section around it."""
+"""A section with at most this many rows is included in the table of its parent section."""
 
 EXAMPLE = """\
 clusters:
@@ -89,20 +88,19 @@ encryption:
 
 
 def page() -> str:
-    """Return the whole page."""
     parts = [_INTRODUCTION.format(example=EXAMPLE)]
     parts += ["\n".join(_section_lines(path, model)) for path, model in _sections("", Config)]
     return "\n".join(parts)
 
 
 def _sections(path: str, model: type[BaseModel]) -> Iterator[tuple[str, type[BaseModel]]]:
-    """Yield what has a table of its own; a smaller section stands in the table around it."""
+    """Yield the path and the model of each section that gets its own table."""
     yield path, model
-    for where, inner in _sections_within(path, model):
+    for inner_path, inner in _sections_within(path, model):
         if _has_own_table(inner):
-            yield from _sections(where, inner)
+            yield from _sections(inner_path, inner)
         else:
-            yield from itertools.islice(_sections(where, inner), 1, None)
+            yield from itertools.islice(_sections(inner_path, inner), 1, None)
 
 
 def _sections_within(path: str, model: type[BaseModel]) -> Iterator[tuple[str, type[BaseModel]]]:
@@ -112,8 +110,10 @@ def _sections_within(path: str, model: type[BaseModel]) -> Iterator[tuple[str, t
 
 
 def _below(path: str, name: str, field: FieldInfo) -> str:
-    many = "[]" if typing.get_origin(without_none(field.annotation)) is tuple and inner_model(field.annotation) else ""
-    return f"{path}.{name}{many}".removeprefix(".")
+    suffix = (
+        "[]" if typing.get_origin(without_none(field.annotation)) is tuple and inner_model(field.annotation) else ""
+    )
+    return f"{path}.{name}{suffix}".removeprefix(".")
 
 
 def _has_own_table(model: type[BaseModel]) -> bool:
@@ -123,7 +123,9 @@ def _has_own_table(model: type[BaseModel]) -> bool:
 def _section_lines(path: str, model: type[BaseModel]) -> Iterator[str]:
     yield f"## `{path}`" if path else "## Top level"
     yield ""
-    yield from ([one_line(model.__doc__), ""] if path else [])
+    if path:
+        yield one_line(model.__doc__)
+        yield ""
     yield "| key | value | default | meaning |"
     yield "| --- | --- | --- | --- |"
     yield from _rows(path, "", model)
@@ -131,22 +133,24 @@ def _section_lines(path: str, model: type[BaseModel]) -> Iterator[str]:
 
 
 def _rows(table: str, path: str, model: type[BaseModel]) -> Iterator[str]:
-    """Yield the rows of a section; `path` leads to it within its table."""
-    described = descriptions(model)
+    """Yield the table rows of a section. `path` is the section's path relative to the table."""
+    docstrings = descriptions(model)
     for name, field in model.model_fields.items():
         key = _below(path, name, field)
-        meaning = one_line(described.get(name, ""))
+        description = one_line(docstrings.get(name, ""))
         inner = inner_model(field.annotation)
         kind = _kind(field)
-        is_apart = inner is not None and _has_own_table(inner)
-        if is_apart:
+        has_own_table = inner is not None and _has_own_table(inner)
+        if has_own_table:
             kind = f"[{kind}](#{re.sub(r'[^a-z0-9_-]', '', f'{table}{key}')})"
         elif inner is not None:
-            about = one_line(inner.__doc__)
-            meaning = meaning if meaning and key.endswith("[]") else f"{about} {meaning}".strip()
-        cells = (f"`{key}`", kind, _default(field), meaning)
+            section_docstring = one_line(inner.__doc__)
+            description = (
+                description if description and key.endswith("[]") else f"{section_docstring} {description}".strip()
+            )
+        cells = (f"`{key}`", kind, _default(field), description)
         yield f"| {' | '.join(cell.replace('|', '&#124;') for cell in cells)} |"
-        if inner is not None and not is_apart:
+        if inner is not None and not has_own_table:
             yield from _rows(table, key, inner)
 
 
@@ -163,18 +167,27 @@ def _kind(field: FieldInfo) -> str:
 
 
 def _word(annotation: Any) -> str:
-    words: Mapping[Any, str] = {str: "text", int: "number", float: "number", bool: "true, false", Path: "file"}
+    type_names: Mapping[Any, str] = {str: "text", int: "number", float: "number", bool: "true, false", Path: "file"}
     if inner_model(annotation) is not None:
         return "section"
-    return "duration" if annotation is timedelta else words.get(annotation, getattr(annotation, "__name__", "text"))
+    return (
+        "duration" if annotation is timedelta else type_names.get(annotation, getattr(annotation, "__name__", "text"))
+    )
 
 
 def _bounds(field: FieldInfo) -> str:
-    found = {kind: getattr(each, kind) for each in field.metadata for kind in ("ge", "gt", "le") if hasattr(each, kind)}
-    low = f"at least {found['ge']}" if found.get("ge") else f"above {found['gt']}" if "gt" in found else ""
-    high = f"at most {found['le']}" if "le" in found else ""
-    told = ", ".join(part for part in (low, high) if part)
-    return f", {told}" if told else ""
+    bounds = {}
+    for constraint in field.metadata:
+        bounds |= {name: getattr(constraint, name) for name in ("ge", "gt", "le") if hasattr(constraint, name)}
+
+    text = ""
+    if bounds.get("ge"):
+        text += f", at least {bounds['ge']}"
+    elif "gt" in bounds:
+        text += f", above {bounds['gt']}"
+    if "le" in bounds:
+        text += f", at most {bounds['le']}"
+    return text
 
 
 def _default(field: FieldInfo) -> str:

@@ -1,8 +1,8 @@
-"""Packs files into a container image without a container engine.
+"""Build container images without a container engine.
 
-- The file is an OCI layout that also has the manifest of `docker save`: `docker load`, `podman load`, `skopeo` and
-  `ctr images import` take it.
-- What is packed belongs to root and has one time, whoever made it: the same files make the same bytes.
+An image is a tar file with both an OCI layout and a `docker save` manifest, so `docker load`, `podman load`, `skopeo`
+and `ctr images import` all accept it. Files are owned by root and have a fixed timestamp, which makes the output
+reproducible.
 """
 
 from __future__ import annotations
@@ -26,18 +26,22 @@ from etcd_dr.adapters.packed_program import this_architecture
 ARCHITECTURE = this_architecture()
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _OCI = "application/vnd.oci.image"
-SAME_TIME = 1580601600  # what hatchling gives files where SOURCE_DATE_EPOCH says nothing; GNU tar complains of 1970
+# This is hatchling's default if SOURCE_DATE_EPOCH is unset. GNU tar warns about timestamps from 1970.
+SAME_TIME = 1580601600
 
 
 def pack_programs(target: Path, *, name: str, programs: Iterable[Path]) -> Path:
-    """Pack programs into /usr/local/bin, with the libraries that they ask for; the first one is what the image runs."""
+    """Build an image with the programs in /usr/local/bin and their shared libraries.
+
+    The first program is the entrypoint.
+    """
     files = {f"/usr/local/bin/{program.name}": program for program in programs}
-    first = next(iter(files))
+    entrypoint = next(iter(files))
     return pack(
         target,
         name=name,
         layers=[files | shared_libraries(files.values())],
-        config={"Env": [_PATH], "Entrypoint": [first]},
+        config={"Env": [_PATH], "Entrypoint": [entrypoint]},
     )
 
 
@@ -50,34 +54,39 @@ def pack(
     time: int | None = SAME_TIME,
     level: int = 0,
 ) -> Path:
-    """Pack layers of files and whole directories by their place in the image.
+    """Write an image to `target`. Each layer maps paths in the image to local files or directories.
 
-    `config` is the image's, as Docker names its keys. `time` is what files get, None for what they have. `level` is gzip's
-    for the layers; 0 leaves them as they are.
+    `config` is the image configuration, with Docker's key names. `mtime` is the modification time for all files, or
+    None to preserve their times. `level` is the gzip level of the layers, and 0 disables compression.
     """
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch, tarfile.open(target, mode="w") as image:
-        packed = [_add_layer(image, files, scratch=Path(scratch), time=time, level=level) for files in layers]
-        described = {
+        added_layers = [_add_layer(image, files, scratch=Path(scratch), time=time, level=level) for files in layers]
+        image_config = {
             "created": datetime.fromtimestamp(time or SAME_TIME, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "architecture": ARCHITECTURE,
             "os": "linux",
             "config": config,
-            "rootfs": {"type": "layers", "diff_ids": [diff_id for _, diff_id in packed]},
+            "rootfs": {"type": "layers", "diff_ids": [diff_id for _, diff_id in added_layers]},
         }
-        configured = _add_json(image, described, kind=f"{_OCI}.config.v1+json")
+        config_descriptor = _add_json(image, image_config, kind=f"{_OCI}.config.v1+json")
         manifest = {
             "schemaVersion": 2,
             "mediaType": f"{_OCI}.manifest.v1+json",
-            "config": configured,
-            "layers": [layer for layer, _ in packed],
+            "config": config_descriptor,
+            "layers": [layer for layer, _ in added_layers],
         }
-        called = {"io.containerd.image.name": name, "org.opencontainers.image.ref.name": name.rpartition(":")[2]}
-        listed = _add_json(image, manifest, kind=f"{_OCI}.manifest.v1+json") | {"annotations": called}
-        index = {"schemaVersion": 2, "mediaType": f"{_OCI}.index.v1+json", "manifests": [listed]}
-        paths = [_path(layer) for layer, _ in packed]
+        name_annotations = {
+            "io.containerd.image.name": name,
+            "org.opencontainers.image.ref.name": name.rpartition(":")[2],
+        }
+        manifest_descriptor = _add_json(image, manifest, kind=f"{_OCI}.manifest.v1+json") | {
+            "annotations": name_annotations
+        }
+        index = {"schemaVersion": 2, "mediaType": f"{_OCI}.index.v1+json", "manifests": [manifest_descriptor]}
+        paths = [_path(layer) for layer, _ in added_layers]
         for path, content in {
             "index.json": index,
-            "manifest.json": [{"Config": _path(configured), "RepoTags": [name], "Layers": paths}],
+            "manifest.json": [{"Config": _path(config_descriptor), "RepoTags": [name], "Layers": paths}],
             "oci-layout": {"imageLayoutVersion": "1.0.0"},
         }.items():
             _add(image, path, BytesIO(json.dumps(content).encode()))
@@ -85,48 +94,50 @@ def pack(
 
 
 def shared_libraries(programs: Iterable[Path], *, beside: Path | None = None) -> dict[str, Path]:
-    """Return the libraries that programs and libraries ask for, by their path; none of a program that is static.
+    """Return the shared libraries that the binaries depend on, keyed by path.
 
-    Those in the directory `beside` are taken before this machine's.
+    Libraries in `library_dir` take precedence over the system's libraries.
     """
     environ = {**os.environ, "LD_LIBRARY_PATH": str(beside)} if beside else None
-    listed = subprocess.run(["ldd", *programs], env=environ, capture_output=True, text=True, check=False)
-    output = listed.stdout
+    result = subprocess.run(["ldd", *programs], env=environ, capture_output=True, text=True, check=False)
+    output = result.stdout
     if "statically linked" in output:
         # ldd prints this for a position-independent program without libraries, such as conda-forge's Kubernetes. It
         # still needs the dynamic loader, which ldd lists for any ordinary program.
         shell = subprocess.run(["ldd", "/bin/sh"], capture_output=True, text=True, check=False).stdout
         output += "".join(line for line in shell.splitlines(keepends=True) if "/ld-" in line)
-    return {found: Path(found) for found in re.findall(r"(/\S+) \(0x", output)}
+    return {path: Path(path) for path in re.findall(r"(/\S+) \(0x", output)}
 
 
 def _add_layer(
     image: tarfile.TarFile, files: Mapping[str, Path], *, scratch: Path, time: int | None, level: int
 ) -> tuple[dict[str, object], str]:
-    """Return the layer's description, and the digest of what it is once unpacked."""
+    """Add a layer to the image, and return its OCI descriptor and the digest of its uncompressed content."""
 
-    def plain(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    def normalize_metadata(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid = member.gid = 0
         member.uname = member.gname = "root"
         member.mtime = member.mtime if time is None else time
-        if not member.mode & 0o1000:  # /tmp
+        if not member.mode & 0o1000:  # Preserve the mode of sticky directories such as /tmp.
             member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
         return member
 
-    with tempfile.TemporaryFile(dir=scratch) as layer, tempfile.TemporaryFile(dir=scratch) as smaller:
-        with tarfile.open(fileobj=layer, mode="w") as packed:
-            for place, source in files.items():
+    with tempfile.TemporaryFile(dir=scratch) as layer, tempfile.TemporaryFile(dir=scratch) as compressed:
+        with tarfile.open(fileobj=layer, mode="w") as archive:
+            for image_path, source in files.items():
                 is_link = source.is_symlink() and not source.is_dir()
-                packed.add(source.resolve() if is_link else source, arcname=place.lstrip("/"), filter=plain)
+                archive.add(
+                    source.resolve() if is_link else source, arcname=image_path.lstrip("/"), filter=normalize_metadata
+                )
         layer.seek(0)
         diff_id = f"sha256:{hashlib.file_digest(layer, 'sha256').hexdigest()}"
         if not level:
             return _add_blob(image, layer, kind=f"{_OCI}.layer.v1.tar"), diff_id
         layer.seek(0)
-        with gzip.GzipFile("", "wb", level, smaller, mtime=0) as written:
+        with gzip.GzipFile("", "wb", level, compressed, mtime=0) as compressor:
             while block := layer.read(1 << 20):
-                written.write(block)
-        return _add_blob(image, smaller, kind=f"{_OCI}.layer.v1.tar+gzip"), diff_id
+                compressor.write(block)
+        return _add_blob(image, compressed, kind=f"{_OCI}.layer.v1.tar+gzip"), diff_id
 
 
 def _add_json(image: tarfile.TarFile, content: object, *, kind: str) -> dict[str, object]:
@@ -134,12 +145,13 @@ def _add_json(image: tarfile.TarFile, content: object, *, kind: str) -> dict[str
 
 
 def _add_blob(image: tarfile.TarFile, content: IO[bytes], *, kind: str) -> dict[str, object]:
-    """Add what other parts name by its digest; return its description."""
+    """Add a content-addressed blob to the image and return its OCI descriptor."""
     content.seek(0)
-    digest = hashlib.file_digest(content, "sha256").hexdigest()  # type: ignore[arg-type]  # typeshed wants a buffered reader
-    described = {"mediaType": kind, "digest": f"sha256:{digest}", "size": content.seek(0, 2)}
-    _add(image, _path(described), content)
-    return described
+    # typeshed requires a buffered reader.
+    digest = hashlib.file_digest(content, "sha256").hexdigest()  # type: ignore[arg-type]
+    descriptor = {"mediaType": kind, "digest": f"sha256:{digest}", "size": content.seek(0, 2)}
+    _add(image, _path(descriptor), content)
+    return descriptor
 
 
 def _path(blob: Mapping[str, object]) -> str:

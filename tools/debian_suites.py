@@ -1,11 +1,10 @@
-"""Unpacks etcd, Prometheus, age and others from Debian's suites on any Debian-like machine, without installing them.
+"""Download and unpack etcd, Prometheus, age and other Debian packages without installing them.
 
-- The mirror is the one this machine's own apt is set up with, and so are proxies and certificates; the archive
-  keyring is the one on this machine. No host is named here.
-- apt works in a private state directory, so nothing here needs root, and the machine's own package lists are
-  neither needed nor touched. Signatures are checked; only expiry is not, because mirrors frozen in time are common
-  and these programs are test subjects.
-- Each suite is fetched by itself, so one that has moved to the archive takes nothing else with it.
+The mirror, proxies, certificates and keyring come from the host's apt configuration. apt runs with a private state
+directory, so it does not need root or use the host's package lists. Signatures are checked. Expiry dates are ignored,
+because frozen mirrors are common and the programs are used for testing.
+
+Each suite is fetched separately, so an archived suite does not break the other downloads.
 """
 
 from __future__ import annotations
@@ -13,29 +12,30 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from .place import NotServed, Place, run
+from .place import Place
+from .process import NotServed, run
 
-# bookworm, trixie and sid carry 3.4, 3.5.16 and a current 3.5; what they carry today is asked of the binary.
+# These suites provide etcd 3.4, 3.5.16 and a current 3.5. The actual version is read from the binary.
 ETCD_SUITES = ("bookworm", "trixie", "sid")
-# The oldest suite asks for the oldest C library, so its programs run on every machine that is still in use.
+# The oldest suite requires the oldest C library, so its programs run on all current systems.
 PROGRAM_SUITE = ETCD_SUITES[0]
-# Program in bin/ -> the package it comes in.
+# Maps each program in bin/ to its Debian package.
 PROGRAMS = {
     "age": "age",
     "age-keygen": "age",
     "zstd": "zstd",
     "sshd": "openssh-server",
     "busybox": "busybox-static",
-    "sk-dummy.so": "openssh-tests",  # a hardware key in software, by which OpenSSH tests itself
+    "sk-dummy.so": "openssh-tests",  # OpenSSH's software emulation of a hardware security key
 }
-# What tests of alerts need and a demo does not.
+# The alert tests need these programs, but the demo does not.
 MONITORING_PROGRAMS = {
     "prometheus": "prometheus",
     "promtool": "prometheus",
     "prometheus-alertmanager": "prometheus-alertmanager",
     "amtool": "prometheus-alertmanager",
 }
-# Program -> a package with a library that machines without the program lack, and the library's name; put into lib/.
+# Maps a program to the package and file name of a library that the host may lack. The library is copied to lib/.
 LIBRARIES = {"sshd": ("libwrap0", "libwrap.so.0")}
 
 _PROGRAM_PLACES = ("usr/bin", "usr/sbin", "bin", "usr/lib/openssh/regress/misc/sk-dummy")
@@ -74,7 +74,7 @@ Components: main
 
 
 def mirror() -> str:
-    """Return the address of the Debian archive that this machine's apt uses; raise NotServed if there is none."""
+    """Return the URL of the host's Debian mirror. Raises ToolError if apt has no Debian repository."""
     targets = run("apt-get", "indextargets", "--no-release-info", "--format", "$(RELEASE) $(COMPONENT) $(REPO_URI)")
     for target in targets.splitlines():
         release, component, address = target.split(" ", 2)
@@ -83,35 +83,37 @@ def mirror() -> str:
     raise NotServed("apt is not configured with a Debian repository on this machine")
 
 
-def fetch(place: Place, suite: str, *, archive: str, with_etcd: bool, programs: tuple[str, ...]) -> list[Path]:
-    """Unpack etcd's packages and the `programs` of one suite into the place; return the new entries."""
-    known = PROGRAMS | MONITORING_PROGRAMS
-    wanted = {known[name] for name in programs} | {LIBRARIES[name][0] for name in programs if name in LIBRARIES}
-    packages = [*(["etcd-server", "etcd-client"] if with_etcd else []), *sorted(wanted)]
-    with place.partial() as scratch:
+def fetch(install_dir: Place, suite: str, *, archive: str, with_etcd: bool, programs: tuple[str, ...]) -> list[Path]:
+    """Install `programs`, and optionally etcd, from one Debian suite. Return the installed paths."""
+    package_by_program = PROGRAMS | MONITORING_PROGRAMS
+    program_packages = {package_by_program[name] for name in programs} | {
+        LIBRARIES[name][0] for name in programs if name in LIBRARIES
+    }
+    packages = [*(["etcd-server", "etcd-client"] if with_etcd else []), *sorted(program_packages)]
+    with install_dir.partial() as scratch:
         unpacked = _download(scratch, archive, suite=suite, packages=packages)
         for name in programs:
             if name in LIBRARIES and (library := _library(unpacked, LIBRARIES[name][1])) is not None:
-                place.put_library(library)
+                install_dir.put_library(library)
         entries = [
-            place.put_program(f"debian-{name}", program)
+            install_dir.put_program(f"debian-{name}", program)
             for name in programs
             if (program := _program(unpacked, name)) is not None
         ]
         if with_etcd:
             entries.append(
-                place.put_etcd(f"debian-{suite}", scratch=scratch, find=lambda name: _program(unpacked, name))
+                install_dir.put_etcd(f"debian-{suite}", scratch=scratch, find=lambda name: _program(unpacked, name))
             )
         return entries
 
 
 def _program(unpacked: Path, name: str) -> Path | None:
-    found = (unpacked / directory / name for directory in _PROGRAM_PLACES)
-    return next((path for path in found if path.is_file()), None)
+    candidates = (unpacked / directory / name for directory in _PROGRAM_PLACES)
+    return next((path for path in candidates if path.is_file()), None)
 
 
 def _library(unpacked: Path, name: str) -> Path | None:
-    """Return a library under the name that programs ask for, which is a link to the file."""
+    """Return the path of a library's soname symlink, or None if it is missing."""
     return next(unpacked.glob(f"usr/lib/*/{name}"), None) or next(unpacked.glob(f"lib/*/{name}"), None)
 
 
@@ -120,30 +122,30 @@ def _download(scratch: Path, archive: str, *, suite: str, packages: list[str]) -
 
 
 def private_apt(scratch: Path, archive: str, *, suite: str) -> dict[str, str]:
-    """Return the environment of an apt that lives in `scratch` and knows one suite only, its lists fetched."""
+    """Set up an isolated apt for one suite in `scratch`, update its lists and return its environment variables."""
     state = scratch / "apt"
     (state / "lists" / "partial").mkdir(parents=True)
     (state / "cache" / "archives" / "partial").mkdir(parents=True)
     (state / "suite.sources").write_text(source_of_suite(archive, suite))
     (state / "apt.conf").write_text(_APT_CONF.format(state=state))
-    private = {**os.environ, "APT_CONFIG": str(state / "apt.conf"), "LC_ALL": "C"}
-    # Without the option, a suite that could not be fetched is a warning and exit status 0.
-    run("apt-get", "update", "-o", "APT::Update::Error-Mode=any", env=private, seconds=180)
-    return private
+    apt_env = {**os.environ, "APT_CONFIG": str(state / "apt.conf"), "LC_ALL": "C"}
+    # Without this option, apt only prints a warning and exits with status 0 if it cannot fetch a suite.
+    run("apt-get", "update", "-o", "APT::Update::Error-Mode=any", env=apt_env, seconds=180)
+    return apt_env
 
 
 def source_of_suite(archive: str, suite: str) -> str:
-    """Return one suite as apt's sources have it, signed by the keyring on this machine."""
+    """Return the apt sources entry for a suite, using the host's Debian keyring."""
     keyring = next((f"Signed-By: {path}\n" for path in _KEYRINGS if path.exists()), "")
     return _SOURCE.format(mirror=archive, suite=suite) + keyring
 
 
-def download(scratch: Path, private: dict[str, str], *, packages: list[str]) -> Path:
-    """Return a directory with the packages' files."""
-    fetched = scratch / "packages"
+def download(scratch: Path, apt_env: dict[str, str], *, packages: list[str]) -> Path:
+    """Download and extract the packages, and return the directory that contains their files."""
+    download_dir = scratch / "packages"
     unpacked = scratch / "unpacked"
-    fetched.mkdir()
-    run("apt-get", "download", *packages, cwd=fetched, env=private, seconds=300)
-    for package in fetched.glob("*.deb"):
+    download_dir.mkdir()
+    run("apt-get", "download", *packages, cwd=download_dir, env=apt_env, seconds=300)
+    for package in download_dir.glob("*.deb"):
         run("dpkg-deb", "--extract", package, unpacked)
     return unpacked

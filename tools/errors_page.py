@@ -1,6 +1,7 @@
-"""`python -m tools.errors_page`: write docs/reference/exit-statuses.md from the error classes and from what commands say.
+"""Generate docs/reference/exit-statuses.md: `python -m tools.errors_page`.
 
-A paragraph of a command's docstring that begins with "Exit status" is its row. A test fails when the page differs.
+The text comes from the error classes and from the paragraphs of command help that start with "Exit status". A test
+fails if the page is out of date.
 """
 
 from __future__ import annotations
@@ -47,19 +48,18 @@ it may be temporary, and the same command may succeed later.
 
 
 def page() -> str:
-    """Return the whole page."""
     return _INTRODUCTION.format(
         statuses=_table(
             "Status | Meaning | Action",
-            (f"{code} | {' | '.join(map(_one_line, told))}" for code, told in STATUSES.items()),
+            (f"{code} | {' | '.join(map(_one_line, cells))}" for code, cells in STATUSES.items()),
         ),
         commands=_table("Command | Exit status", _of_commands()),
         errors=_table("Code | Status | Retryable | Cause", _of_errors(EtcdDrError)),
     )
 
 
-def _table(head: str, rows: Iterator[str]) -> str:
-    return "\n".join([f"| {head} |", re.sub(r"[^|]+", " --- ", f"|{head}|"), *(f"| {row} |" for row in rows)])
+def _table(header: str, rows: Iterator[str]) -> str:
+    return "\n".join([f"| {header} |", re.sub(r"[^|]+", " --- ", f"|{header}|"), *(f"| {row} |" for row in rows)])
 
 
 def _of_commands() -> Iterator[str]:
@@ -69,11 +69,12 @@ def _of_commands() -> Iterator[str]:
                 yield f"`{command.words}` | {re.sub('^Exit status:? ', '', _one_line(paragraph))}"
 
 
-def _of_errors(kind: type[EtcdDrError]) -> Iterator[str]:
-    for each in kind.__subclasses__():
-        again = "yes" if each.retryable else ""
-        yield f"`{each.code}` | {each.exit_status} | {again} | {_one_line(inspect.getdoc(each) or '')}"
-        yield from _of_errors(each)
+def _of_errors(base: type[EtcdDrError]) -> Iterator[str]:
+    for error_class in base.__subclasses__():
+        retryable = "yes" if error_class.retryable else ""
+        cause = _one_line(inspect.getdoc(error_class) or "")
+        yield f"`{error_class.code}` | {error_class.exit_status} | {retryable} | {cause}"
+        yield from _of_errors(error_class)
 
 
 def _one_line(text: str) -> str:

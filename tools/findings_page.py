@@ -1,6 +1,6 @@
-"""`python -m tools.findings_page`: write docs/reference/findings.md from the rules, and etcd-releases.md beside it.
+"""Generate findings.md and etcd-releases.md in docs/reference: `python -m tools.findings_page`.
 
-Each rule says what its codes mean (domain/health/findings). A test fails when the pages and the rules differ.
+The descriptions come from the health rules. A test fails if either page is out of date.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _RELEASES = """# etcd versions in Kubernetes, Talos, k3s and RKE2
 
 
 def codes_table(codes: Iterable[Code]) -> str:
-    """Return a Markdown table for docs/reference/findings.md. Pages that are named by command become links."""
+    """Return a Markdown table of finding codes, with each `etcd-dr docs PAGE` command replaced by a link."""
     rows = [f"| `{code.name}` | {code.severity} | {code.symptom} | {code.remedy} |" for code in codes]
     table = "\n".join(["| Code | Severity | Meaning | Action |", "| --- | --- | --- | --- |", *rows])
     manual = Manual(MANUAL)
@@ -57,7 +57,6 @@ def codes_table(codes: Iterable[Code]) -> str:
 
 
 def page() -> str:
-    """Return the whole page."""
     cluster = codes_of(ClusterRound)
     hosts = codes_of(HostsObservation)
     talos = codes_of(TalosObservation)
@@ -93,14 +92,14 @@ def page() -> str:
         ),
     }
     parts = [_INTRODUCTION]
-    for title, (said, names) in sections.items():
+    for title, (introduction, names) in sections.items():
         table = codes_table(code for name, code in codes_of().items() if name in names)
-        parts.append(f"## {title}\n\n{said}\n\n{table}\n")
+        parts.append(f"## {title}\n\n{introduction}\n\n{table}\n")
     return linked("\n".join(parts))
 
 
 def releases_page() -> str:
-    """Return the page that says which etcd a distribution brings."""
+    """Return the page that lists the etcd version of each Kubernetes distribution release."""
     rows = "\n".join(f"| {release} | {etcd} |" for release, etcd in releases())
     return f"{_RELEASES}\n| Release | etcd version |\n| --- | --- |\n{rows}\n"
 

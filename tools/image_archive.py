@@ -1,12 +1,13 @@
-"""`python -m tools.image_archive DIST`: the image as a file that `docker load` and `ctr images import` take, made without
-a container engine.
+"""Build the container image as a tar file, without a container engine: `python -m tools.image_archive DIST`.
 
-- It has the interpreter, the libraries and etcd's programs of the archive in DIST (tools/archive.py), which is made where
-  it is missing, in the places that deploy/Dockerfile gives them; user, PATH and labels are read from there.
-- Below them is what they need of a system, from Debian's packages: the C library, certificate authorities, time zones, and
-  busybox for recoveries on the same machine and for people. Scanners find the packages in /var/lib/dpkg/status.d.
-- The same archive and the same packages make the same bytes.
-- The kubeadm nodes of the tests run the same, with the program as it is in this checkout.
+The interpreter, libraries and etcd binaries come from the release archive in DIST, which is built if it is missing. The
+paths, user, environment and labels match deploy/Dockerfile.
+
+The base layer is assembled from Debian packages. It has the C library, CA certificates, time zones, and busybox for
+local recoveries and interactive use. The packages are listed in /var/lib/dpkg/status.d for vulnerability scanners.
+
+The build is reproducible with the same archive and packages. The kubeadm tests run the same image with the code from
+the working tree.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ from etcd_dr import __version__
 from . import archive, movable_python
 from .container_image import ARCHITECTURE, SAME_TIME, pack
 from .debian_suites import download, mirror, private_apt
-from .place import NotServed, Place, run, say, shared_cache
+from .place import Place, shared_cache
+from .process import NotServed, run, say
 
 _PROJECT = Path(__file__).resolve().parents[1]
 _IMAGE = _PROJECT / "deploy" / "image"
@@ -42,7 +44,7 @@ _SUITE = "bookworm"
 _PACKAGES = ("base-files", "busybox-static", "ca-certificates", "libc6", "tzdata")
 _NOT_NEEDED = (
     *("usr/lib/*/gconv", "usr/share/lintian", "usr/share/man", "usr/share/zoneinfo/right"),
-    *("usr/share/doc/*/[!c]*", "usr/share/doc/*/ch*"),  # all but copyrights
+    *("usr/share/doc/*/[!c]*", "usr/share/doc/*/ch*"),  # Keep only the copyright files.
 )
 _AUTHORITIES = "etc/ssl/certs/ca-certificates.crt"
 _FILES = {
@@ -56,35 +58,38 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tools.image_archive", description="Build the container image as a tar file.")
     parser.add_argument("dist", type=Path, metavar="DIST", help="the output directory")
     parser.add_argument("--registry", default="ghcr.io/etcd-dr", help="the registry to which the image will be pushed")
-    asked = parser.parse_args()
+    options = parser.parse_args()
     try:
-        build(asked.dist, os.environ, name=f"{asked.registry}/etcd-dr:{__version__}")
-    except NotServed as reason:
-        say(f"cannot build the image: {reason}")
+        build(options.dist, os.environ, name=f"{options.registry}/etcd-dr:{__version__}")
+    except NotServed as error:
+        say(f"cannot build the image: {error}")
         return 1
     return 0
 
 
 def build(dist: Path, environ: Mapping[str, str], *, name: str) -> Path:
-    """Write the image and return its path; half a minute where the archive is there, else minutes. Raises NotServed."""
+    """Build the image in `dist` and return its path. Raises ToolError if the build fails.
+
+    The build takes about 30 seconds, or several minutes if the release archive must be built first.
+    """
     dist = dist.absolute()
-    packed = dist / f"{archive.NAME}-linux-{ARCHITECTURE}.tar.zst"
-    if not packed.exists():
+    archive_path = dist / f"{archive.NAME}-linux-{ARCHITECTURE}.tar.zst"
+    if not archive_path.exists():
         archive.build(dist, environ)
     with tempfile.TemporaryDirectory(prefix=".image-", dir=dist) as directory:
         scratch = Path(directory)
         with (
-            packed.open("rb") as file,
+            archive_path.open("rb") as file,
             zstandard.ZstdDecompressor(max_window_size=1 << 27).stream_reader(file) as stream,
             tarfile.open(fileobj=stream, mode="r|") as files,
         ):
             files.extractall(scratch, filter="tar")
         root = scratch / archive.NAME
         _add_commands(root / "python")
-        whole = pack(
+        image = pack(
             scratch / f"{archive.NAME}-image-{ARCHITECTURE}.tar",
             name=name,
-            # What changes least comes first: an upgrade pulls the last one alone.
+            # The layers that change least come first, so that an upgrade usually pulls only the last layer.
             layers=[{"/": _lay_out_base(scratch)}, {"/opt/etcd": root / "etcd"}, {_HOME: root / "python"}],
             config=read_config(
                 {"VERSION": __version__, "REVISION": run("git", "rev-parse", "HEAD", cwd=_PROJECT).strip()}
@@ -92,24 +97,29 @@ def build(dist: Path, environ: Mapping[str, str], *, name: str) -> Path:
             time=int(environ.get("SOURCE_DATE_EPOCH", SAME_TIME)),
             level=6,
         )
-        target = whole.replace(dist / whole.name)
+        target = image.replace(dist / image.name)
     say(f"{target}: {name}, {target.stat().st_size / 1e6:.0f} MB")
     return target
 
 
 def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], etcd: Sequence[Path] = ()) -> Path:
-    """Write an image for tests, with only these programs of etcd; a minute or more where the libraries are not there yet."""
-    parts = _parts(environ)
-    [packages] = (parts / "python").glob("lib/python3*/site-packages")
-    inside = f"{_HOME}/{packages.relative_to(parts / 'python')}/etcd_dr"
-    program = {
-        _HOME: parts / "python",
-        inside: _PROJECT / "operator" / "etcd_dr",
-        f"{inside}/manual": _PROJECT / "docs",
-        **{f"/usr/bin/{each.name}": each.resolve() for each in etcd},
+    """Build a test image with the code from the working tree and the given etcd binaries.
+
+    The first build takes a minute or more, because it installs the libraries.
+    """
+    layers = _parts(environ)
+    [packages] = (layers / "python").glob("lib/python3*/site-packages")
+    package_path = f"{_HOME}/{packages.relative_to(layers / 'python')}/etcd_dr"
+    application_layer = {
+        _HOME: layers / "python",
+        package_path: _PROJECT / "operator" / "etcd_dr",
+        f"{package_path}/manual": _PROJECT / "docs",
+        **{f"/usr/bin/{binary.name}": binary.resolve() for binary in etcd},
     }
-    # Files keep their times, by which Python tells whether its byte code is theirs.
-    return pack(target, name=name, layers=[{"/": parts / "base"}, program], config=read_config({}), time=None)
+    # Preserve modification times, because Python uses them to validate cached bytecode.
+    return pack(
+        target, name=name, layers=[{"/": layers / "base"}, application_layer], config=read_config({}), time=None
+    )
 
 
 def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], etcd: Sequence[Path]) -> Path:
@@ -133,23 +143,26 @@ def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], 
 
 
 def _parts(environ: Mapping[str, str]) -> Path:
-    """Return a directory with `base` and `python`, without our own package; made once for all clones."""
+    """Return a directory with the `base` and `python` trees, without the etcd_dr package.
+
+    The directory is built on first use and cached for all clones.
+    """
     cache = Place(shared_cache(environ) / "image")
-    made_of = [Path(module.__file__ or "") for module in (archive, movable_python)] + [Path(__file__)]
-    made_of += [_IMAGE / name for name in ("python-tree.sh", "left-out.txt", "requirements.lock")]
-    digest = hashlib.sha256(b"".join(path.read_bytes() for path in made_of) + sys.version.encode()).hexdigest()[:12]
+    inputs = [Path(module.__file__ or "") for module in (archive, movable_python)] + [Path(__file__)]
+    inputs += [_IMAGE / name for name in ("python-tree.sh", "left-out.txt", "requirements.lock")]
+    digest = hashlib.sha256(b"".join(path.read_bytes() for path in inputs) + sys.version.encode()).hexdigest()[:12]
     with cache.held():
-        if (whole := cache.given_by(f"parts-{digest}")) is None:
+        if (directory := cache.given_by(f"parts-{digest}")) is None:
             say("building the image layers (the result is cached for all clones)")
             with cache.partial() as scratch:
-                whole = scratch / f"parts-{digest}"
-                whole.mkdir()
-                _lay_out_base(scratch).rename(whole / "base")
-                archive.lay_out_python(whole / "python", scratch, {**environ, "PYTHON": sys.executable})
-                _add_commands(whole / "python")
-                shutil.rmtree(next(whole.glob("python/lib/python3*/site-packages/etcd_dr")))
-                whole = cache.put_directory(whole.name, whole)
-    return whole
+                directory = scratch / f"parts-{digest}"
+                directory.mkdir()
+                _lay_out_base(scratch).rename(directory / "base")
+                archive.lay_out_python(directory / "python", scratch, {**environ, "PYTHON": sys.executable})
+                _add_commands(directory / "python")
+                shutil.rmtree(next(directory.glob("python/lib/python3*/site-packages/etcd_dr")))
+                directory = cache.put_directory(directory.name, directory)
+    return directory
 
 
 def _add_commands(python: Path) -> None:
@@ -160,38 +173,42 @@ def _add_commands(python: Path) -> None:
 
 
 def _lay_out_base(scratch: Path) -> Path:
-    """Return a directory with what the program needs of a system. Raises NotServed where Debian's archive is out of reach."""
+    """Build the root filesystem of the base layer. Raises ToolError if the Debian mirror is unreachable."""
     root = download(scratch, private_apt(scratch, mirror(), suite=_SUITE), packages=list(_PACKAGES))
-    authorities = sorted(root.glob("usr/share/ca-certificates/mozilla/*.crt"))
-    (root / _AUTHORITIES).write_text("".join(path.read_text() for path in authorities))
-    for path in [path for pattern in _NOT_NEEDED for path in root.glob(pattern)]:
-        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    certificates = sorted(root.glob("usr/share/ca-certificates/mozilla/*.crt"))
+    (root / _AUTHORITIES).write_text("".join(path.read_text() for path in certificates))
+    excluded_paths = [path for pattern in _NOT_NEEDED for path in root.glob(pattern)]
+    for path in excluded_paths:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
     for name, text in _FILES.items():
         (root / name).write_text(text)
     for applet in run(root / "bin" / "busybox", "--list").split():
         if applet != "busybox":
             (root / "bin" / applet).symlink_to("busybox")
-    known = root / "var/lib/dpkg/status.d"
-    known.mkdir(parents=True)
+    status_dir = root / "var/lib/dpkg/status.d"
+    status_dir.mkdir(parents=True)
     for package in (scratch / "packages").glob("*.deb"):
-        (known / package.name.partition("_")[0]).write_text(run("dpkg-deb", "--field", package))
+        (status_dir / package.name.partition("_")[0]).write_text(run("dpkg-deb", "--field", package))
     return root
 
 
 def read_config(arguments: Mapping[str, str]) -> dict[str, object]:
-    """Return what the last stage of the Dockerfile says about how the image runs, as Docker names it."""
+    """Return the image configuration that the last stage of the Dockerfile defines, with Docker's key names."""
     stage = (_PROJECT / "deploy" / "Dockerfile").read_text().rpartition("\nFROM ")[2].replace("\\\n", " ")
-    filled_in = re.sub(r"\$\{(\w+)\}", lambda name: arguments.get(name[1], ""), stage)
-    said = dict(re.findall(r"^([A-Z]+) +(.*)", filled_in, re.MULTILINE))
-    labels = dict(word.split("=", 1) for word in shlex.split(said["LABEL"]))
+    expanded = re.sub(r"\$\{(\w+)\}", lambda name: arguments.get(name[1], ""), stage)
+    instructions = dict(re.findall(r"^([A-Z]+) +(.*)", expanded, re.MULTILINE))
+    labels = dict(word.split("=", 1) for word in shlex.split(instructions["LABEL"]))
     return {
-        "User": said["USER"],
-        "WorkingDir": said["WORKDIR"],
-        "ExposedPorts": {f"{said['EXPOSE']}/tcp": {}},
-        # The OpenSSL that came along does not know where this system keeps its certificate authorities.
-        "Env": [*shlex.split(said["ENV"]), f"SSL_CERT_FILE=/{_AUTHORITIES}"],
-        "Entrypoint": json.loads(said["ENTRYPOINT"]),
-        "Cmd": json.loads(said["CMD"]),
+        "User": instructions["USER"],
+        "WorkingDir": instructions["WORKDIR"],
+        "ExposedPorts": {f"{instructions['EXPOSE']}/tcp": {}},
+        # The bundled OpenSSL does not know the location of the base layer's CA certificates.
+        "Env": [*shlex.split(instructions["ENV"]), f"SSL_CERT_FILE=/{_AUTHORITIES}"],
+        "Entrypoint": json.loads(instructions["ENTRYPOINT"]),
+        "Cmd": json.loads(instructions["CMD"]),
         "Labels": {name: text for name, text in labels.items() if text},
     }
 

@@ -1,11 +1,10 @@
-"""What real kubeadm nodes are made of, built once for all clones: `python -m tools.kubeadm` is `make kubeadm`.
+"""Build the files for the kubeadm test nodes and cache them for all clones (`make kubeadm`).
 
     ~/.cache/etcd-dr/kubeadm/kubernetes-<version>/    kubelet, kubeadm, kube-apiserver ..., crictl, coredns, pause
-    ~/.cache/etcd-dr/kubeadm/node-<version>/          the disk that every node begins with (tools/node_disk.py)
+    ~/.cache/etcd-dr/kubeadm/node-<version>/          the initial disk of every node (see tools/node_disk.py)
 
-- It needs root, Go, a Go module proxy and a Debian archive. Afterwards nothing is fetched any more.
-- Where the tests that want nodes find nothing here, they are skipped and name this command.
-- Standard library only, as the other places.
+The build requires root, Go, a Go module proxy and a Debian mirror, but no third-party Python packages. The tests
+download nothing, and are skipped if these files are missing.
 """
 
 from __future__ import annotations
@@ -19,24 +18,28 @@ from pathlib import Path
 
 from . import kubernetes_programs, node_disk
 from .go_modules import is_installed
-from .place import NotServed, Place, say, shared_cache
+from .place import Place, shared_cache
+from .process import NotServed, say
 
 
 @dataclass(frozen=True, slots=True)
 class Kit:
-    """Kubernetes' programs, and a directory with the parts of a node's disk: `disk`, `usr`, `containerd`."""
+    """The files from which kubeadm test nodes are created.
+
+    `programs` contains the Kubernetes binaries. `node` contains the `disk`, `usr` and `containerd` directories.
+    """
 
     programs: Path
     node: Path
 
     @property
     def version(self) -> str:
-        """Return Kubernetes' version as kubeadm writes it, such as `v1.34.4`."""
+        """The Kubernetes version in kubeadm's format, such as `v1.34.4`."""
         return f"v{self.programs.name.removeprefix('kubernetes-')}"
 
 
 def find(environ: Mapping[str, str]) -> Kit | None:
-    """Return what an earlier `make kubeadm` built, None where that is missing."""
+    """Return the files that `make kubeadm` built, or None if they are missing."""
     cache = _cache(environ)
     programs = cache.given_by(f"kubernetes-{kubernetes_programs.MINOR}")
     node = cache.given_by(_disk_of(programs)) if programs else None
@@ -44,7 +47,7 @@ def find(environ: Mapping[str, str]) -> Kit | None:
 
 
 def build(environ: Mapping[str, str]) -> Kit:
-    """Build what is missing; one process at a time, and what is there counts as whole."""
+    """Build the missing node files while holding the cache lock. Existing entries are assumed to be complete."""
     cache = _cache(environ)
     with cache.held():
         programs = cache.given_by(f"kubernetes-{kubernetes_programs.MINOR}")
@@ -56,14 +59,14 @@ def build(environ: Mapping[str, str]) -> Kit:
         node = cache.given_by(_disk_of(programs))
         if node is None:
             say("building the node disk (1 to 4 minutes)")
-            began = time.monotonic()
+            started_at = time.monotonic()
             with cache.partial() as scratch:
-                whole = scratch / _disk_of(programs)
-                whole.mkdir()
+                directory = scratch / _disk_of(programs)
+                directory.mkdir()
                 for name, part in node_disk.build(scratch, programs=programs).items():
-                    part.rename(whole / name)
-                node = cache.put_directory(_disk_of(programs), whole)
-            say(f"node disk: {node} ({time.monotonic() - began:.0f} s)")
+                    part.rename(directory / name)
+                node = cache.put_directory(_disk_of(programs), directory)
+            say(f"node disk: {node} ({time.monotonic() - started_at:.0f} s)")
     return Kit(programs, node)
 
 
@@ -77,11 +80,11 @@ def _disk_of(programs: Path) -> str:
 
 def main() -> int:
     try:
-        kit = build(os.environ)
-    except NotServed as reason:
-        say(f"kubeadm nodes: {reason}")
+        assets = build(os.environ)
+    except NotServed as error:
+        say(f"kubeadm nodes: {error}")
         return 1
-    say(f"kubeadm nodes: Kubernetes {kit.version} in {kit.programs.parent}")
+    say(f"kubeadm nodes: Kubernetes {assets.version} in {assets.programs.parent}")
     return 0
 
 

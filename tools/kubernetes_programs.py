@@ -13,7 +13,8 @@ from functools import partial
 from pathlib import Path
 
 from .go_modules import build_kubernetes, build_without_c, newest_release, require_kubernetes, source_of
-from .place import NotServed, Place, run, say
+from .place import Place
+from .process import NotServed, run, say
 
 MINOR = "1.34"
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
@@ -24,7 +25,7 @@ _CONDA_PACKAGES = ("kubernetes-server", "kubernetes-node", "kubernetes-client")
 _CRICTL = "sigs.k8s.io/cri-tools"
 _COREDNS = "github.com/coredns/coredns"
 _COREDNS_MINOR = "1.14"
-# What kubeadm's Corefile names. All the others together bring the libraries of three clouds.
+# Only the plugins in kubeadm's Corefile are built. The other plugins would add three cloud SDKs.
 _COREDNS_PLUGINS = (
     *("errors", "health", "ready", "kubernetes", "metrics", "forward"),
     *("cache", "loop", "reload", "loadbalance", "log"),
@@ -56,11 +57,11 @@ func main() {
 def build(cache: Place) -> Path:
     """Put the newest available release of `MINOR` into `kubernetes-<version>/` and return that directory."""
     with cache.partial() as scratch:
-        whole = _install_kubernetes(scratch) or _build_kubernetes(scratch)
-        _told("crictl", lambda: _crictl(_new(scratch / "crictl"), whole / "crictl"))
-        _told("coredns", lambda: _coredns(_new(scratch / "coredns"), whole / "coredns"))
-        _told("pause", lambda: _pause(_new(scratch / "pause"), whole / "pause"))
-        return cache.put_directory(f"kubernetes-{MINOR}", whole)
+        directory = _install_kubernetes(scratch) or _build_kubernetes(scratch)
+        _told("crictl", lambda: _crictl(_new(scratch / "crictl"), directory / "crictl"))
+        _told("coredns", lambda: _coredns(_new(scratch / "coredns"), directory / "coredns"))
+        _told("pause", lambda: _pause(_new(scratch / "pause"), directory / "pause"))
+        return cache.put_directory(f"kubernetes-{MINOR}", directory)
 
 
 def _install_kubernetes(scratch: Path) -> Path | None:
@@ -69,8 +70,8 @@ def _install_kubernetes(scratch: Path) -> Path | None:
     packages = [f"{name}={MINOR}" for name in _CONDA_PACKAGES]
     try:
         run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
-    except NotServed as reason:
-        say(f"cannot install Kubernetes from conda-forge ({reason}); building it takes about 15 minutes")
+    except NotServed as error:
+        say(f"cannot install Kubernetes from conda-forge ({error}); building it takes about 15 minutes")
         return None
     version = run(prefix / "bin" / "kubeadm", "version", "-o", "short").strip()
     directory = _new(scratch / f"kubernetes-{version.removeprefix('v')}")
@@ -85,31 +86,31 @@ def _build_kubernetes(scratch: Path) -> Path:
     version = require_kubernetes(module, MINOR)
     directory = _new(scratch / f"kubernetes-{version.removeprefix('v')}")
     for program in _KUBERNETES:
-        work = partial(build_kubernetes, module, program, version=version)
-        _told(program, work).rename(directory / program)
+        build_program = partial(build_kubernetes, module, program, version=version)
+        _told(program, build_program).rename(directory / program)
     return directory
 
 
-def _told(program: str, work: Callable[[], Path]) -> Path:
-    began = time.monotonic()
-    built = work()
-    say(f"{program}: {built.stat().st_size >> 20} MB ({time.monotonic() - began:.0f} s)")
-    return built
+def _told(program: str, build_program: Callable[[], Path]) -> Path:
+    started_at = time.monotonic()
+    binary = build_program()
+    say(f"{program}: {binary.stat().st_size >> 20} MB ({time.monotonic() - started_at:.0f} s)")
+    return binary
 
 
 def _crictl(scratch: Path, target: Path) -> Path:
     source, version = _source_to_change(scratch, _CRICTL, MINOR)
-    stamp = f"-s -w -X {_CRICTL}/pkg/version.Version={version.removeprefix('v')}"
-    build_without_c(source, "./cmd/crictl", to=target, linked=stamp)
+    ldflags = f"-s -w -X {_CRICTL}/pkg/version.Version={version.removeprefix('v')}"
+    build_without_c(source, "./cmd/crictl", to=target, linked=ldflags)
     return target
 
 
 def _coredns(scratch: Path, target: Path) -> Path:
     source, _ = _source_to_change(scratch, _COREDNS, _COREDNS_MINOR)
     plugins = source / "core" / "plugin" / "zplugin.go"
-    known = re.findall(rf'"({_COREDNS}/plugin/([a-z]+))"', plugins.read_text())
-    kept = [f'import _ "{package}"' for package, name in known if name in _COREDNS_PLUGINS]
-    plugins.write_text("\n".join(["package plugin", *kept, ""]))
+    all_plugins = re.findall(rf'"({_COREDNS}/plugin/([a-z]+))"', plugins.read_text())
+    imports = [f'import _ "{package}"' for package, name in all_plugins if name in _COREDNS_PLUGINS]
+    plugins.write_text("\n".join(["package plugin", *imports, ""]))
     build_without_c(source, ".", to=target)
     return target
 
@@ -122,7 +123,7 @@ def _pause(scratch: Path, target: Path) -> Path:
 
 
 def _source_to_change(scratch: Path, module: str, minor: str) -> tuple[Path, str]:
-    """Return a copy of a module's newest source of a minor, which Go's own cache keeps read-only, and its version."""
+    """Return a writable copy of a Go module's latest release of `minor`, and the version of that release."""
     run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
     version = newest_release(module, minor, cwd=scratch)
     source = scratch / "source"

@@ -1,7 +1,7 @@
-"""Unpacks kubernetes-validate: the schemas of Kubernetes' own kinds, and the program that holds manifests against them.
+"""Install kubernetes-validate, which validates manifests against the Kubernetes schemas.
 
-Into a directory of its own rather than into .venv: it is as large as all of it. Of its two sets of schemas the strict
-one stays, which knows a field that does not exist from one that does.
+The package gets its own directory, because it would double the size of .venv. Only the strict schemas, which reject
+unknown fields, are retained.
 """
 
 from __future__ import annotations
@@ -10,16 +10,17 @@ import shutil
 import sys
 from pathlib import Path
 
-from .place import Place, run
+from .place import Place
+from .process import run
 
 NAME = "kubernetes-validate"
 _LOCK = Path(__file__).with_name("kubernetes-validate.lock")
 
 
-def fetch(place: Place) -> list[Path]:
+def fetch(install_dir: Place) -> list[Path]:
     """Install the locked packages with this interpreter's pip."""
-    with place.partial() as scratch:
-        whole = scratch / NAME
+    with install_dir.partial() as scratch:
+        directory = scratch / NAME
         pip = [
             sys.executable,
             "-m",
@@ -31,7 +32,7 @@ def fetch(place: Place) -> list[Path]:
             "--only-binary",
             ":all:",
         ]
-        run(*pip, "--target", whole, "--requirement", _LOCK, seconds=300)
-        for lenient in whole.glob("kubernetes_validate/kubernetes-json-schema/*-local"):
+        run(*pip, "--target", directory, "--requirement", _LOCK, seconds=300)
+        for lenient in directory.glob("kubernetes_validate/kubernetes-json-schema/*-local"):
             shutil.rmtree(lenient)
-        return [place.put_directory(f"wheel-{NAME}", whole)]
+        return [install_dir.put_directory(f"wheel-{NAME}", directory)]

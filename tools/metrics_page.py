@@ -1,4 +1,4 @@
-"""`python -m tools.metrics_page`: write docs/reference/metrics.md from the rows of etcd_dr.operator.metrics."""
+"""Generate docs/reference/metrics.md from the metric definitions: `python -m tools.metrics_page`."""
 
 from __future__ import annotations
 
@@ -38,13 +38,14 @@ kubectl get --raw /api/v1/namespaces/kube-system/pods/POD:9379/proxy/metrics
 
 
 def page() -> str:
-    """Return the whole page."""
     rows: dict[str, list[str]] = {section: [] for section in SECTIONS}
     rows["Schedule and jobs"].append("| `etcd_dr_build_info` | version | Always 1. Alert if this metric is absent. |")
     for table in GAUGES:
-        for each in table.rows:
-            labels = f"{table.labels} {each.labels}".split()
-            rows.setdefault(table.section, []).append(f"| `etcd_dr_{each.name}` | {', '.join(labels)} | {each.text} |")
+        for gauge in table.rows:
+            labels = f"{table.labels} {gauge.labels}".split()
+            rows.setdefault(table.section, []).append(
+                f"| `etcd_dr_{gauge.name}` | {', '.join(labels)} | {gauge.text} |"
+            )
     for row in (*COUNTERS, *REQUEST_COUNTERS):
         name = f"{row.name}_total" if row.kind is Counter else row.name
         rows.setdefault(row.section, []).append(f"| `etcd_dr_{name}` | {', '.join(row.labels.split())} | {row.text} |")

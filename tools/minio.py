@@ -5,17 +5,18 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from .place import Place, run
+from .place import Place
+from .process import run
 
 SOURCE = "conda-minio"
 _PACKAGE = "minio-server"
 
 
-def fetch(place: Place) -> Path:
-    """Put the statically linked server into `bin/` and return its path. Raises NotServed if micromamba fails."""
-    with place.partial() as scratch:
+def fetch(install_dir: Place) -> Path:
+    """Install the statically linked server in `bin/` and return its path. Raises ToolError if micromamba fails."""
+    with install_dir.partial() as scratch:
         prefix = scratch / "conda"
         run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", _PACKAGE)
         # The installed file is a hard link into micromamba's cache.
         program = shutil.copy(prefix / "bin" / "minio", scratch / "minio")
-        return place.put_program(SOURCE, Path(program))
+        return install_dir.put_program(SOURCE, Path(program))

@@ -1,8 +1,8 @@
-"""Copies an interpreter so that it runs from any place, with the shared libraries that it and its packages ask for.
+"""Create a relocatable copy of a Python interpreter, including the shared libraries that it needs.
 
-- conda-forge's Python looks for its libraries from where it lies, and asks for the C library of 2012. Others look where
-  they were installed; these are told anew with patchelf.
-- What only developers use stays behind: tests, headers, static libraries, tkinter and idle.
+conda-forge's Python finds its libraries relative to the executable, and works with glibc releases since 2012. Other
+builds use absolute paths, which are rewritten with patchelf. Tests, headers, static libraries, tkinter and IDLE are
+omitted.
 """
 
 from __future__ import annotations
@@ -15,23 +15,27 @@ import sys
 from pathlib import Path
 
 from .container_image import shared_libraries
-from .place import run
+from .process import run
 
 _NOT_NEEDED = shutil.ignore_patterns(
     *("__pycache__", "site-packages", "dist-packages", "config-*", "*.orig", "*.a", "EXTERNALLY-MANAGED"),
     *("test", "idlelib", "tkinter", "turtle*", "ensurepip", "lib2to3", "pydoc_data", "curses", "sqlite3"),
     *("_test*", "_ctypes_test*", "xx*", "_xx*", "_tkinter*", "_curses*", "_sqlite3*", "readline*", "*dbm.*", "nis.*"),
 )
-_FACTS = "import json, site, sys, sysconfig as s; print(json.dumps([sys.prefix, s.get_path('stdlib'), site.getsitepackages()[0]]))"
-# These belong together, and to the machine: a program that brings one of them needs all, and the loader has a fixed place.
+_FACTS = (
+    "import json, site, sys, sysconfig as s; print(json.dumps([sys.prefix, s.get_path('stdlib'), "
+    "site.getsitepackages()[0]]))"
+)
+# The glibc libraries must come from the host, because they must all match the dynamic loader, which has a fixed path.
 OF_GLIBC = re.compile(r"(ld-linux.*|lib(c|m|dl|rt|util|pthread|resolv|mvec|anl|nsl|nss_\w+))\.so\.")
 _OWN_LIBRARIES = "$ORIGIN/../lib"
 
 
 def copy_python(python: str, root: Path, *, packages: Path) -> None:
-    """Make `root/bin/python3` and all that it needs below `root/lib`, byte code too, and move the packages there.
+    """Copy the interpreter to `root/bin/python3` and its libraries to `root/lib`, and compile the bytecode.
 
-    Raises NotServed where `python` is none, or where patchelf is needed and missing.
+    `packages` is moved into the copy as its site-packages directory. Raises ToolError if `python` cannot be run, or if
+    patchelf is required but missing.
     """
     original = Path(run(python, "-c", "import os, sys; print(os.path.realpath(sys.executable))").strip())
     prefix, stdlib, site = map(Path, json.loads(run(original, "-I", "-c", _FACTS)))
@@ -40,16 +44,18 @@ def copy_python(python: str, root: Path, *, packages: Path) -> None:
     program.parent.mkdir(parents=True)
     shutil.copy(original, program)
     shutil.copytree(stdlib, library, ignore=_NOT_NEEDED)
-    own = [program, *library.rglob("*.so")]
-    for place, needed in shared_libraries([*own, *packages.rglob("*.so*")], beside=prefix / "lib").items():
-        name = Path(place).name
-        if packages not in needed.parents and not OF_GLIBC.match(name):
-            own.append(shutil.copy(needed, root / "lib" / name))
-    run("strip", "--strip-unneeded", *own)  # symbols for debuggers are half of it
+    binaries = [program, *library.rglob("*.so")]
+    for dependency_path, dependency in shared_libraries(
+        [*binaries, *packages.rglob("*.so*")], beside=prefix / "lib"
+    ).items():
+        name = Path(dependency_path).name
+        if packages not in dependency.parents and not OF_GLIBC.match(name):
+            binaries.append(shutil.copy(dependency, root / "lib" / name))
+    run("strip", "--strip-unneeded", *binaries)  # Debug symbols account for half of the size.
     if _OWN_LIBRARIES.encode() not in program.read_bytes():
-        _look_here(program, own[1:])
+        _look_here(program, binaries[1:])
     _forget(prefix, root)
-    # -B: what the compiler itself loads would be kept as it keeps it, and be good only for files of that date.
+    # Without -B, the modules that compileall imports would get bytecode that depends on file timestamps.
     compiler = (program, "-I", "-B", "-m", "compileall", "-q", "-j", "0", "--invalidation-mode", "unchecked-hash")
     run(*compiler, "-s", root, library)
     (root / site.relative_to(prefix)).parent.mkdir(parents=True, exist_ok=True)
@@ -57,22 +63,23 @@ def copy_python(python: str, root: Path, *, packages: Path) -> None:
 
 
 def _look_here(program: Path, libraries: list[Path]) -> None:
-    """Make a program that knows its libraries' old place look beside itself, for those that its libraries ask for too."""
+    """Make the executable load its direct and indirect library dependencies from `../lib`."""
     patchelf = shutil.which("patchelf", path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}")
     run(patchelf or "patchelf", "--force-rpath", "--set-rpath", _OWN_LIBRARIES, program)
     run(patchelf or "patchelf", "--remove-rpath", *libraries)
 
 
 def _forget(prefix: Path, root: Path) -> None:
-    """Write a place below /usr for the one that the interpreter was installed in, without moving a byte.
+    """Replace the installation prefix in all files with a path of the same length under /usr.
 
-    OpenSSL would read its configuration there: on a node, that may be a directory that anybody can make. The last part
-    stays, because linkers let strings share their ends: the version of Python may be the end of this path.
+    OpenSSL reads its configuration from the prefix, and on a node an unprivileged user might be able to create that
+    directory. The last path component is preserved, because linkers merge strings with a common suffix. For example,
+    the Python version string may be stored as the tail of this path.
     """
     old = os.fsencode(prefix)
     parent = os.fsencode(prefix.parent)
     if len(parent) < len(b"/usr"):
-        return  # beside the root, where nobody but root makes directories
+        return  # The prefix is directly under /, which only root can write to.
     new = b"/usr".ljust(len(parent), b"/") + old[len(parent) :]
     for file in (path for path in root.rglob("*") if path.is_file()):
         content = file.read_bytes()

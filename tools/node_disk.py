@@ -1,8 +1,8 @@
-"""Makes the disk that every kubeadm node begins with: Debian with systemd, containerd, sshd and Kubernetes' programs.
+"""Build the initial disk of a kubeadm test node: Debian with systemd, containerd, sshd and Kubernetes.
 
-- Debian comes from the archive that this machine's apt is set up with, its signatures checked.
-- The images of a control plane are in containerd already: they take a node seconds and hundreds of megabytes otherwise.
-- Nothing on it reaches beyond the node, and nothing has to be downloaded later: the images' registry does not exist.
+The packages come from the host's Debian mirror, and their signatures are checked. The control-plane images are
+preloaded into containerd, which saves each node several seconds and hundreds of megabytes. Nodes download nothing and
+do not affect the host. The registry in the image names does not exist.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from pathlib import Path
 from .container_image import pack_programs
 from .debian_suites import download, mirror, private_apt, source_of_suite
 from .kubernetes_programs import CONTROL_PLANE, ON_NODES
-from .place import NotServed, run
+from .process import NotServed, run
 
 REGISTRY = "rig.invalid"
-PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"  # the one that kubeadm 1.34 asks for: constants.go, PauseVersion
+PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"  # The version that kubeadm 1.34 expects (PauseVersion in constants.go).
 COREDNS_TAG = "built"
 
 _SUITE = "bookworm"
@@ -26,7 +26,7 @@ _PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "openssh-server", "sudo", "procps", "kmod", "less", "ca-certificates"),
     *("containerd", "runc", "containernetworking-plugins", "iproute2", "iptables", "conntrack", "ethtool", "socat"),
 )
-# What would reach beyond the node, or has nothing to do on it.
+# These units would affect the host or the network, or are unnecessary on a test node.
 _MASKED_UNITS = (
     *("fstrim.timer", "apt-daily.timer", "apt-daily-upgrade.timer", "dpkg-db-backup.timer", "e2scrub_all.timer"),
     *("e2scrub_reap.service", "systemd-sysctl.service", "systemd-binfmt.service", "systemd-modules-load.service"),
@@ -37,13 +37,13 @@ _MASKED_UNITS = (
 )
 _FILES = {
     "etc/fstab": "",
-    "etc/resolv.conf": "nameserver 10.0.0.100\n",  # where nobody answers
+    "etc/resolv.conf": "nameserver 10.0.0.100\n",  # No DNS server exists at this address.
     "etc/sudoers.d/admin": "admin ALL=(ALL) NOPASSWD: ALL\n",
     "etc/crictl.yaml": """\
 runtime-endpoint: unix:///run/containerd/containerd.sock
 image-endpoint: unix:///run/containerd/containerd.sock
 """,
-    # Without restrict_oom_score_adj no pod starts where root has no CAP_SYS_RESOURCE.
+    # Without restrict_oom_score_adj, pods fail to start if root lacks CAP_SYS_RESOURCE.
     "etc/containerd/config.toml": f"""\
 version = 2
 [plugins."io.containerd.grpc.v1.cri"]
@@ -53,7 +53,7 @@ version = 2
     bin_dir = "/usr/lib/cni"
     conf_dir = "/etc/cni/net.d"
 """,
-    # As the packages kubelet and kubeadm have them.
+    # These units match the units in the kubelet and kubeadm packages.
     "etc/systemd/system/kubelet.service": """\
 [Unit]
 Description=kubelet: The Kubernetes Node Agent
@@ -76,7 +76,7 @@ EnvironmentFile=-/etc/default/kubelet
 ExecStart=
 ExecStart=/usr/bin/kubelet $KUBELET_KUBECONFIG_ARGS $KUBELET_CONFIG_ARGS $KUBELET_KUBEADM_ARGS $KUBELET_EXTRA_ARGS
 """,
-    # On the node itself, because its image would have to hold a distribution.
+    # kube-proxy runs directly on the node, because its image would need a full Linux distribution.
     "etc/systemd/system/kube-proxy.service": """\
 [Unit]
 After=kubelet.service
@@ -88,7 +88,7 @@ Restart=always
 WantedBy=multi-user.target
 """,
 }
-# $1 the disk, $2 the images; nothing of this is seen outside, and containerd ends with the script.
+# Imports the images in directory $2 into the disk at $1. The mounts are private, and containerd exits with the script.
 _IMPORT = """\
 set -eu
 mount --make-rprivate /
@@ -112,10 +112,10 @@ wait
 
 
 def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
-    """Return the disk in three parts, by name; one to four minutes.
+    """Build the disk and return its three directories by name. The build takes one to four minutes.
 
-    `usr` serves all nodes at once, read-only. `containerd` is for /var/lib/containerd, and may be linked into place:
-    what is large in it is never written to again. `disk` is the rest, of which each node needs a copy.
+    All nodes share `usr` read-only. `containerd` becomes /var/lib/containerd, and can be hard-linked because its large
+    files never change. `disk` contains everything else and must be copied for each node.
     """
     if os.geteuid() != 0:
         raise NotServed("building the node disk requires root")
@@ -131,7 +131,7 @@ def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
         (disk / "etc/systemd/system/multi-user.target.wants" / unit).symlink_to(f"../{unit}")
     for program in ON_NODES:
         shutil.copy(programs / program, disk / "usr/bin" / program)
-    # Nodes share /usr and may not write to it; the API server's pod wants this directory of the kubelet.
+    # The kubelet would create this directory for a control-plane pod, but /usr is read-only on the nodes.
     (disk / "usr/libexec/kubernetes/kubelet-plugins/volume/exec").mkdir(parents=True)
     run("chroot", disk, "useradd", "--create-home", "--shell", "/bin/bash", "admin")
     _import_images(scratch, disk, programs)
@@ -160,17 +160,17 @@ def _unpack_debian(scratch: Path, disk: Path) -> None:
         *(_SUITE, disk, suite),
         seconds=1200,
     )
-    for left in (disk / "etc/apt").glob("*/*mmdebstrap*"):
-        left.unlink()
+    for leftover in (disk / "etc/apt").glob("*/*mmdebstrap*"):
+        leftover.unlink()
 
 
 def _import_images(scratch: Path, disk: Path, programs: Path) -> None:
     images = scratch / "images"
     images.mkdir()
     version = f"v{programs.name.removeprefix('kubernetes-')}"
-    named = {name: f"{name}:{version}" for name in CONTROL_PLANE} | {"coredns": f"coredns:{COREDNS_TAG}"}
-    for program, name in named.items():
+    image_names = {name: f"{name}:{version}" for name in CONTROL_PLANE} | {"coredns": f"coredns:{COREDNS_TAG}"}
+    for program, name in image_names.items():
         pack_programs(images / f"{program}.tar", name=f"{REGISTRY}/{name}", programs=[programs / program])
     pack_programs(images / "pause.tar", name=PAUSE_IMAGE, programs=[programs / "pause"])
-    apart = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
-    run(*apart, "sh", "-c", _IMPORT, "sh", disk, images)
+    unshare = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
+    run(*unshare, "sh", "-c", _IMPORT, "sh", disk, images)

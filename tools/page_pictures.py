@@ -1,6 +1,6 @@
-"""`PYTHONPATH=tests python -m tools.page_pictures`: write docs/images, from a made-up site and a real Chromium.
+"""Take the status page screenshots for docs/images: `PYTHONPATH=tests python -m tools.page_pictures`.
 
-The site and its clock are fixed (fakes/status_board.py), so that a picture changes only when the page does.
+The data and the clock are fixed (see fakes/status_board.py), so a screenshot changes only if the page changes.
 """
 
 from __future__ import annotations
@@ -27,27 +27,30 @@ PICTURES: dict[str, tuple[str, dict[str, Any]]] = {
 }
 
 
-def draw(place: Path, *, whole: bool = False) -> list[Path]:
-    """Write all pictures below `place` and return their paths. `whole`: each as long as its page."""
+def draw(directory: Path, *, whole: bool = False) -> list[Path]:
+    """Save all screenshots in `directory` and return their paths.
+
+    With `full_page`, each screenshot shows the entire page instead of only the viewport.
+    """
     program = find_chromium()
     if program is None:
         raise SystemExit("cannot find chromium in PATH or in .tools. Install it, or run `make tools-all`.")
-    written = []
+    paths = []
     with served() as client, tempfile.TemporaryDirectory() as scratch, Chromium(program, Path(scratch)) as browser:
-        for name, (path, look) in PICTURES.items():
-            tab = browser.open(f"http://127.0.0.1:{client.port}/{path}", **look)
+        for name, (path, viewport) in PICTURES.items():
+            tab = browser.open(f"http://127.0.0.1:{client.port}/{path}", **viewport)
             tab.value("document.dispatchEvent(new Event('visibilitychange'))")
             tab.wait_for("document.getElementById('live').classList.contains('renewed')")
-            (place / name).write_bytes(tab.picture(whole=whole))
-            written.append(place / name)
-    return written
+            (directory / name).write_bytes(tab.picture(whole=whole))
+            paths.append(directory / name)
+    return paths
 
 
 def main() -> int:
-    """Draw into docs/images, or into the directory that is named."""
-    place = Path(sys.argv[1]) if len(sys.argv) > 1 else PLACE
-    place.mkdir(parents=True, exist_ok=True)
-    for path in draw(place, whole="--whole" in sys.argv):
+    """Save the screenshots in the directory given on the command line, or in docs/images by default."""
+    directory = Path(sys.argv[1]) if len(sys.argv) > 1 else PLACE
+    directory.mkdir(parents=True, exist_ok=True)
+    for path in draw(directory, whole="--whole" in sys.argv):
         size = path.stat().st_size
         print(f"{path.name}: {size} bytes{' (too large)' if size > MOST_BYTES else ''}")
     return 0

@@ -1,9 +1,10 @@
-"""The directory that tools are put into: whole or not at all, by one process at a time.
+"""Atomic installation of third-party programs into a directory.
 
-- Nothing half-downloaded is ever visible under its final name: work happens in a `.partial-*` sibling, then rename.
-- A source (a Debian suite, a Go minor) that was served leaves a stamp naming the entry it gave, so a later run
-  needs neither network nor write access; removing the directory is the way to fetch anew.
-- `held` serialises processes. What a killed one left behind is removed by the next.
+Files are prepared in a `.partial-*` directory and then renamed, so an incomplete download never appears under its final
+name. A lock serializes the installing processes.
+
+Each installed source, such as a Debian suite, gets a stamp file with the installed path. Later runs therefore need
+neither network nor write access. To download everything again, delete the directory.
 """
 
 from __future__ import annotations
@@ -11,67 +12,28 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import shutil
-import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
+
+from .process import NotServed, run, say
 
 ETCD_PROGRAMS = ("etcd", "etcdctl", "etcdutl")
 
 
 def shared_cache(environ: Mapping[str, str]) -> Path:
-    """Return where all clones keep what takes minutes to build: `~/.cache/etcd-dr`, or below `XDG_CACHE_HOME`."""
+    """Return the build cache that all clones share: `$XDG_CACHE_HOME/etcd-dr` or `~/.cache/etcd-dr`."""
     return Path(environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "etcd-dr"
 
 
-class NotServed(Exception):
-    """This place cannot give what was asked here and now; the text says why, in one line."""
-
-
-def say(line: str) -> None:
-    """Tell the person at the terminal; one line per event, never interleaved."""
-    sys.stderr.write(f"tools: {line}\n")
-    sys.stderr.flush()
-
-
-def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None, seconds: int = 600) -> str:
-    """Return what the command printed on standard output; raise NotServed with the line of complaint that says most."""
-    try:
-        done = subprocess.run(  # noqa: UP022 - both streams are needed apart
-            [str(part) for part in command],
-            cwd=cwd,
-            env=None if env is None else dict(env),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            timeout=seconds,
-            check=False,
-        )
-    except FileNotFoundError as error:
-        raise NotServed(f"{command[0]} is not installed") from error
-    except subprocess.TimeoutExpired as error:
-        raise NotServed(f"{command[0]} timed out after {seconds} s") from error
-    if done.returncode != 0:
-        raise NotServed(f"{Path(str(command[0])).name}: {_complaint(done.stderr) or f'exit status {done.returncode}'}")
-    return done.stdout
-
-
-def _complaint(errors: str) -> str:
-    """Return apt's first error, which names the cause where its last only sums up; else the last line."""
-    lines = [line.strip() for line in errors.splitlines() if line.strip()]
-    return next((line for line in lines if line.startswith("E: ")), lines[-1] if lines else "")
-
-
 class Place:
-    """The tools directory; every method but `held` and `put_*` only reads."""
+    """A directory of downloaded or built programs, with a record of the source of each entry."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
 
     def given_by(self, source: str) -> Path | None:
-        """Return the entry that `source` gave in an earlier run, if it is still there."""
+        """Return the path that was installed from `source`, or None if it does not exist."""
         stamp = self.root / ".stamps" / source
         if not stamp.is_file():
             return None
@@ -83,7 +45,7 @@ class Place:
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Hold the directory alone, waiting for another process that fills it; sweep what a killed one left."""
+        """Lock the directory exclusively, waiting if necessary, and remove the leftovers of interrupted runs."""
         self.root.mkdir(parents=True, exist_ok=True)
         with (self.root / ".lock").open("w") as lock:
             try:
@@ -97,32 +59,32 @@ class Place:
 
     @contextlib.contextmanager
     def partial(self) -> Iterator[Path]:
-        """Lend a scratch directory on the same file system; it is gone afterwards."""
+        """Provide a temporary directory on the same filesystem, so that its files can be installed by renaming."""
         with tempfile.TemporaryDirectory(prefix=".partial-", dir=self.root) as scratch:
             yield Path(scratch)
 
     def put_etcd(self, source: str, *, scratch: Path, find: Callable[[str], Path | None]) -> Path:
-        """Move the programs that `find` locates into `etcd-<version>`; the version is what the server reports.
+        """Move the programs that `find` locates into `etcd-<version>`, using the version that etcd reports.
 
-        Programs that do not exist are left out (etcdutl came with 3.5). An entry that is already there stays.
+        Missing client programs are skipped, because etcdutl was added in 3.5. An existing directory is not replaced.
         """
-        found = {name: path for name in ETCD_PROGRAMS if (path := find(name)) is not None}
-        if "etcd" not in found:
+        programs = {name: path for name in ETCD_PROGRAMS if (path := find(name)) is not None}
+        if "etcd" not in programs:
             raise NotServed(f"{source} does not contain an etcd binary")
-        found["etcd"].chmod(0o755)
-        entry = self.root / f"etcd-{reported_version(found['etcd'])}"
+        programs["etcd"].chmod(0o755)
+        entry = self.root / f"etcd-{reported_version(programs['etcd'])}"
         if not entry.exists():
-            whole = scratch / "whole"
-            whole.mkdir()
-            for name, path in found.items():
+            directory = scratch / "whole"
+            directory.mkdir()
+            for name, path in programs.items():
                 path.chmod(0o755)
-                path.rename(whole / name)
-            whole.rename(entry)
+                path.rename(directory / name)
+            directory.rename(entry)
         self._stamp(source, entry)
         return entry
 
     def put_program(self, source: str, program: Path) -> Path:
-        """Move one program into `bin/`, over an older one."""
+        """Move a program into `bin/`, replacing any existing version."""
         entry = self.root / "bin" / program.name
         entry.parent.mkdir(exist_ok=True)
         program.chmod(0o755)
@@ -131,7 +93,7 @@ class Place:
         return entry
 
     def put_directory(self, source: str, whole: Path) -> Path:
-        """Move a finished directory into the place, over an older one."""
+        """Move a finished directory into the root, replacing any existing version."""
         entry = self.root / whole.name
         shutil.rmtree(entry, ignore_errors=True)
         whole.rename(entry)
@@ -139,16 +101,16 @@ class Place:
         return entry
 
     def link_directory(self, source: str, whole: Path) -> Path:
-        """Show a directory that all clones share under its name here; one that is here already stays."""
+        """Create a symlink to a directory in the shared cache, unless an entry with that name exists."""
         entry = self.root / whole.name
         if not entry.exists():
-            entry.unlink(missing_ok=True)  # the link to a cache that was removed
+            entry.unlink(missing_ok=True)  # Remove a dangling link to a deleted cache.
             entry.symlink_to(whole)
         self._stamp(source, entry)
         return entry
 
     def put_library(self, library: Path) -> Path:
-        """Copy one shared library into `lib/`, under the name it is asked for, over an older one."""
+        """Copy a shared library into `lib/` under the name of its symlink, replacing any existing version."""
         entry = self.root / "lib" / library.name
         entry.parent.mkdir(exist_ok=True)
         partial = entry.with_name(f".{entry.name}.new")
@@ -163,6 +125,6 @@ class Place:
 
 
 def reported_version(etcd: Path) -> str:
-    """Return `3.5.30` from the first line of `etcd --version`, which reads `etcd Version: 3.5.30`."""
+    """Return the version of an etcd binary, parsed from output such as `etcd Version: 3.5.30`."""
     first_line = run(etcd, "--version", seconds=30).partition("\n")[0]
     return first_line.rpartition(" ")[2].strip()

@@ -1,9 +1,9 @@
-"""`make release`: lay everything that users of a release install into `dist/`. docs/development/releasing.md
+"""Build all release artifacts in `dist/` (`make release`). See docs/development/releasing.md.
 
-- Only what is committed, and only if package, chart and image carry the same version.
-- All or nothing: `dist` gets its files at once, when everything is made, and what is in it already is never replaced.
-- The same commit makes the same bytes: each date is the commit's (SOURCE_DATE_EPOCH).
-- Nothing is published from here: `dist/publish.sh` has the commands, with every name filled in, for a person.
+- The working tree must be clean, and the package, chart and image must have the same version.
+- `dist` is populated atomically after all artifacts are built. Existing files are never replaced.
+- The build is reproducible, because all timestamps are set to the commit time (SOURCE_DATE_EPOCH).
+- Nothing is published. A maintainer runs the generated `dist/publish.sh`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from etcd_dr.adapters.signatures import SshSignature, from_armor
 from .bill_of_materials import write_bill
 from .chart_renderings import render
 from .container_image import ARCHITECTURE
-from .place import NotServed, run, say
+from .process import NotServed, run, say
 
 _PROJECT = Path(__file__).resolve().parents[1]
 SUMS = "SHA256SUMS"
@@ -46,7 +46,7 @@ _TO_FILL_IN = {
     "eu-central-1": "CHANGE-ME",
     "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2": "CHANGE-ME",
 }
-"""What the example names, and no cluster has."""
+"""Example values that are replaced with placeholders in the released manifest."""
 _MANIFEST = """\
 # {name} for a kubeadm cluster. It saves a verified, encrypted snapshot to S3 every hour and monitors etcd.
 #
@@ -94,7 +94,7 @@ gh release create v{release.version} --target {release.commit} --title {release.
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """What is released. `registry` is where the image and the chart are going to be, such as ghcr.io/etcd-dr."""
+    """The version and commit to release, and the registry for its image and chart, such as ghcr.io/etcd-dr."""
 
     version: str
     commit: str
@@ -115,19 +115,25 @@ class Release:
 
 
 Part = Callable[[Release, Path], object]
-"""Makes some of the files in a directory."""
+"""A function that writes release artifacts into a directory."""
 
 
 def read_release(project: Path, *, registry: str) -> Release:
-    """Return what a checkout would release. Raises NotServed where it is not committed, or its versions differ."""
-    found = {what: _version(project / file, pattern) for what, (file, pattern) in _VERSIONS.items()}
-    if len(set(found.values())) > 1:
-        raise NotServed(f"the versions differ: {', '.join(f'{what} has {version}' for what, version in found.items())}")
-    version = next(iter(found.values()))
-    if changed := run("git", "status", "--porcelain", cwd=project).splitlines():
-        listed = ", ".join(line[3:] for line in changed[:5])
+    """Return the release that would be built from a checkout.
+
+    Raises ToolError if the checkout has uncommitted changes or inconsistent versions, or if the version's tag points to
+    another commit.
+    """
+    versions = {component: _version(project / file, pattern) for component, (file, pattern) in _VERSIONS.items()}
+    if len(set(versions.values())) > 1:
         raise NotServed(
-            f"the working tree has uncommitted changes ({listed}). Commit them, or run `git stash --include-untracked`."
+            f"the versions differ: {', '.join(f'{component} has {version}' for component, version in versions.items())}"
+        )
+    version = next(iter(versions.values()))
+    if changed := run("git", "status", "--porcelain", cwd=project).splitlines():
+        paths = ", ".join(line[3:] for line in changed[:5])
+        raise NotServed(
+            f"the working tree has uncommitted changes ({paths}). Commit them, or run `git stash --include-untracked`."
         )
     commit, committed_at = run("git", "log", "-1", "--format=%H %ct", cwd=project).split()
     tagged = run(
@@ -142,28 +148,28 @@ def read_release(project: Path, *, registry: str) -> Release:
 
 
 def _version(file: Path, pattern: str) -> str:
-    found = re.search(pattern, file.read_text(encoding="utf-8"), re.MULTILINE)
-    return found[1] if found else "none"
+    match = re.search(pattern, file.read_text(encoding="utf-8"), re.MULTILINE)
+    return match[1] if match else "none"
 
 
 def lay_out(release: Release, dist: Path, *, scratch: Path, parts: Sequence[Part]) -> Path:
-    """Make all parts, with their sums and `publish.sh`, and give them to `dist` at once.
+    """Build the artifacts, their checksums and `publish.sh`, and move them to `dist` atomically.
 
-    Raises NotServed where `dist` holds anything, and where a part cannot be made; `dist` is left as it was.
+    Raises ToolError if `dist` is not empty or a build step fails. In both cases, `dist` is unchanged.
     """
     _need_empty(dist)
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(parents=True)
-    for part in parts:
-        part(release, scratch)
+    for step in parts:
+        step(release, scratch)
     files = sorted(scratch.iterdir())
     (scratch / SUMS).write_text("".join(f"{_digest(file)}  {file.name}\n" for file in files))
     host = release.registry.partition("/")[0]
     image_files = [file.name for file in files if "-image-" in file.name]
-    filled_in = _PUBLISHING.format(
+    script = _PUBLISHING.format(
         release=release, host=host, image_file=" ".join(image_files), files=" ".join(file.name for file in files)
     )
-    (scratch / PUBLISHING).write_text(filled_in)
+    (scratch / PUBLISHING).write_text(script)
     _need_empty(dist)
     if dist.exists():
         dist.rmdir()
@@ -171,13 +177,13 @@ def lay_out(release: Release, dist: Path, *, scratch: Path, parts: Sequence[Part
 
 
 def _need_empty(dist: Path) -> None:
-    if dist.exists() and (there := sorted(path.name for path in dist.iterdir())):
-        raise NotServed(f"{dist} is not empty (it contains {there[0]}). Move the files, or run `rm -r {dist}`.")
+    if dist.exists() and (entries := sorted(path.name for path in dist.iterdir())):
+        raise NotServed(f"{dist} is not empty (it contains {entries[0]}). Move the files, or run `rm -r {dist}`.")
 
 
 def _digest(file: Path) -> str:
-    with file.open("rb") as opened:
-        return hashlib.file_digest(opened, "sha256").hexdigest()
+    with file.open("rb") as stream:
+        return hashlib.file_digest(stream, "sha256").hexdigest()
 
 
 def make_packages(release: Release, directory: Path) -> None:
@@ -187,7 +193,7 @@ def make_packages(release: Release, directory: Path) -> None:
 
 
 def make_chart(release: Release, directory: Path) -> Path:
-    """Pack the chart with values for the published image, and return the package."""
+    """Package the chart with the published image as its default, and return the package's path."""
     copy = directory / ".chart" / "etcd-dr"
     shutil.copytree(_PROJECT / "charts" / "etcd-dr", copy)
     registry, _, path = f"{release.registry}/etcd-dr".partition("/")
@@ -202,9 +208,9 @@ def make_chart(release: Release, directory: Path) -> Path:
     return directory / f"{release.name}.tgz"
 
 
-def _replace(file: Path, texts: Mapping[str, str]) -> None:
+def _replace(file: Path, replacements: Mapping[str, str]) -> None:
     body = file.read_text(encoding="utf-8")
-    for old, new in texts.items():
+    for old, new in replacements.items():
         if body.count(old) != 1:
             raise NotServed(
                 f"expected exactly one occurrence of {old.strip()!r} in {file.name}, found {body.count(old)}"
@@ -218,31 +224,31 @@ def _helm() -> Path:
 
 
 def make_manifest(release: Release, directory: Path) -> None:
-    """Write the one file that a cluster of kubeadm needs, with the packed chart's image; what must be filled in comes first."""
+    """Render the packaged chart as a single manifest for kubeadm. The documents that users must edit come first."""
     example = _PROJECT / "deploy" / "examples" / "kubeadm-host-certificates.yaml"
     rendered = render(_helm(), directory / f"{release.name}.tgz", values=example, namespace="kube-system")
-    for known, asked in _TO_FILL_IN.items():
-        if known not in rendered:
-            raise NotServed(f"{example.name} no longer contains {known}")
-        rendered = rendered.replace(known, asked)
+    for example_value, placeholder in _TO_FILL_IN.items():
+        if example_value not in rendered:
+            raise NotServed(f"{example.name} no longer contains {example_value}")
+        rendered = rendered.replace(example_value, placeholder)
     documents = rendered.removeprefix("---\n").split("\n---\n")
-    documents.sort(key=lambda each: "\nkind: ConfigMap\n" not in each)
-    text = _MANIFEST.format(name=release.name) + "\n---\n".join(each.strip("\n") for each in documents) + "\n"
+    documents.sort(key=lambda document: "\nkind: ConfigMap\n" not in document)
+    text = _MANIFEST.format(name=release.name) + "\n---\n".join(document.strip("\n") for document in documents) + "\n"
     (directory / f"{release.name}-kubeadm.yaml").write_text(text, encoding="utf-8")
 
 
 def make_archive(release: Release, directory: Path) -> None:
-    """Make the archive that runs without anything else."""
+    """Build the self-contained archive."""
     _tool(release, "archive", directory)
 
 
 def make_image(release: Release, directory: Path) -> None:
-    """Make the image as a file, of what the archive holds."""
+    """Build the container image from the self-contained archive."""
     _tool(release, "image_archive", directory, "--registry", release.registry)
 
 
 def make_bill(release: Release, directory: Path) -> None:
-    """Write what the archive is made of."""
+    """Write the software bill of materials for the self-contained archive."""
     archive = directory / f"{release.name}-linux-{ARCHITECTURE}.tar.zst"
     target = directory / f"{release.name}.cdx.json"
     write_bill(archive, target, version=release.version, commit=release.commit, committed_at=release.committed_at)
@@ -252,19 +258,19 @@ PARTS = (make_packages, make_chart, make_manifest, make_archive, make_image, mak
 
 
 def _tool(release: Release, name: str, *arguments: str | Path) -> None:
-    began = time.monotonic()
-    done = subprocess.run(
+    started_at = time.monotonic()
+    result = subprocess.run(
         [sys.executable, "-m", f"tools.{name}", *arguments], cwd=_PROJECT, env=release.environment, check=False
     )
-    if done.returncode != 0:
-        raise NotServed(f"python -m tools.{name} exited with status {done.returncode}")
-    say(f"{name}: {time.monotonic() - began:.0f} s")
+    if result.returncode != 0:
+        raise NotServed(f"python -m tools.{name} exited with status {result.returncode}")
+    say(f"{name}: {time.monotonic() - started_at:.0f} s")
 
 
 def sign(dist: Path, key: Path) -> str:
-    """Sign the sums, and so every file, and return the signer's line for `allowed_signers`. Raises NotServed.
+    """Sign the checksum file and return the signer's line for `allowed_signers`.
 
-    ssh-keygen may ask for a passphrase or for a touch.
+    ssh-keygen may prompt for a passphrase or a security key. Raises ToolError if signing fails.
     """
     command: list[str | Path] = ["ssh-keygen", "-Y", "sign", "-n", "file", "-f", key, SUMS]
     if subprocess.run(command, cwd=dist, check=False).returncode != 0:
@@ -277,23 +283,23 @@ def sign(dist: Path, key: Path) -> str:
 
 
 def main() -> None:
-    arguments = argparse.ArgumentParser(prog="make release", description="Build the release artifacts in dist/.")
-    arguments.add_argument(
+    parser = argparse.ArgumentParser(prog="make release", description="Build the release artifacts in dist/.")
+    parser.add_argument(
         "--registry", default="ghcr.io/etcd-dr", help="the registry to which the image and the chart will be pushed"
     )
-    arguments.add_argument(
+    parser.add_argument(
         "--sign-key", type=lambda path: Path(path).expanduser().absolute(), help="the SSH key that signs the checksums"
     )
-    asked = arguments.parse_args()
+    options = parser.parse_args()
     dist = _PROJECT / "dist"
     try:
-        if asked.sign_key is not None:
-            run("ssh-keygen", "-l", "-f", asked.sign_key)  # found out now, and not when everything is made
-        release = read_release(_PROJECT, registry=asked.registry)
+        if options.sign_key is not None:
+            run("ssh-keygen", "-l", "-f", options.sign_key)  # Check the key before the slow build.
+        release = read_release(_PROJECT, registry=options.registry)
         lay_out(release, dist, scratch=_PROJECT / "build" / "release", parts=PARTS)
-        signer = sign(dist, asked.sign_key) if asked.sign_key is not None else None
-    except NotServed as reason:
-        sys.exit(f"make release: {reason}")
+        signer = sign(dist, options.sign_key) if options.sign_key is not None else None
+    except NotServed as error:
+        sys.exit(f"make release: {error}")
     say(f"built {release.name} from commit {release.commit[:12]} in dist/:")
     for file in sorted(dist.iterdir()):
         say(f"  {file.stat().st_size / 1e6:6.1f} MB  {file.name}")

@@ -1,9 +1,10 @@
-"""`python -m tools.dashboards`: write the chart's Grafana dashboards, charts/etcd-dr/files/dashboards/*.json.
+"""Generate the Grafana dashboards in charts/etcd-dr/files/dashboards: `python -m tools.dashboards`.
 
-- `panels` says what a panel is, `queries` what expressions share; each dashboard has a module of its own.
-- Data source and cluster are variables; nothing else has to be set after an import.
-- Tests read every expression with promtool, look up every metric in docs/reference/metrics.md, and fail when the files and this
-  differ.
+Each dashboard has its own module, which builds on `panels` and `queries`. The data source and the cluster are Grafana
+variables, so an imported dashboard needs no other setup.
+
+Tests parse every expression with promtool, check that every metric is in docs/reference/metrics.md, and fail if the
+generated files are out of date.
 """
 
 from .files import DASHBOARDS, DIRECTORY, dashboard_text

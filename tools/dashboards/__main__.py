@@ -1,4 +1,4 @@
-"""Write the files."""
+"""Write the Grafana dashboard files into the chart."""
 
 from . import DASHBOARDS, DIRECTORY, dashboard_text
 

@@ -1,4 +1,4 @@
-"""Rehearsals, and what they measured."""
+"""The Grafana dashboard for the results and durations of restore drills."""
 
 from __future__ import annotations
 

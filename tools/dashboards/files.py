@@ -1,4 +1,4 @@
-"""The files: what is around the panels, and where each of them stands."""
+"""Assemble panels into complete Grafana dashboards."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ DASHBOARDS = {
 
 
 def dashboard_text(uid: str) -> str:
-    """Return the file of one dashboard."""
+    """Return the JSON text of the dashboard with this UID."""
     title, content = DASHBOARDS[uid]
     dashboard = {
         "uid": uid,
@@ -68,7 +68,7 @@ def _cluster() -> dict[str, Any]:
 
 
 def _laid_out(content: Sequence[Row | Panel]) -> Iterator[dict[str, Any]]:
-    """Put panels side by side until a line of 24 is full."""
+    """Yield the JSON of each panel and row, positioned from left to right on Grafana's 24-column grid."""
     x = y = line_height = 0
     for number, entry in enumerate(content, start=1):
         if isinstance(entry, Row) or x + entry.width > 24:

@@ -1,4 +1,4 @@
-"""Members, quorum, data, certificates."""
+"""The Grafana dashboard for quorum, member health, database size and certificate expiry."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Panels of Grafana dashboards as values: what is shown and how, without the JSON around it.
+"""Declarative descriptions of Grafana panels, and their conversion to JSON.
 
-Grafana's JSON is written out whole, so that a diff of the generated files says what a reader of the dashboard will see.
-Colours say the same thing everywhere: green is well, orange wants somebody to look, red to act, blue is a number.
+The JSON is written in full, so that a diff of the generated files shows every visible change. In all dashboards, green
+means healthy, orange needs attention, red needs action, and blue is informational.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Steps = Sequence[tuple[float | None, str]]
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """One expression with its legend. `instant`: the newest value alone."""
+    """A PromQL expression and its legend. An instant query returns only the latest value."""
 
     expr: str
     legend: str = "__auto"
@@ -30,7 +30,11 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """One panel; `width` of 24, `height` in Grafana's rows. `columns` renames a table's labels, and hides the others."""
+    """A dashboard panel.
+
+    `width` and `height` are in units of Grafana's grid, which is 24 columns wide. For a table, `columns` maps labels to
+    column titles, and all other labels are hidden.
+    """
 
     title: str
     kind: str
@@ -47,13 +51,12 @@ class Panel:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A heading over the panels that follow."""
+    """A heading that groups the following panels of a dashboard."""
 
     title: str
 
 
 def panel_json(panel: Panel, *, number: int, x: int, y: int) -> dict[str, Any]:
-    """Return one panel as Grafana reads it."""
     return {
         "id": number,
         "type": panel.kind,
@@ -61,7 +64,7 @@ def panel_json(panel: Panel, *, number: int, x: int, y: int) -> dict[str, Any]:
         "description": panel.description,
         "datasource": DATASOURCE,
         "gridPos": {"h": panel.height, "w": panel.width, "x": x, "y": y},
-        "targets": [_target(query, letter) for query, letter in zip(panel.queries, "ABCDEFGH", strict=False)],
+        "targets": [_target(query, ref_id) for query, ref_id in zip(panel.queries, "ABCDEFGH", strict=False)],
         "fieldConfig": {"defaults": _defaults(panel), "overrides": []},
         "options": _OPTIONS[panel.kind],
         "transformations": _transformations(panel),
@@ -69,7 +72,6 @@ def panel_json(panel: Panel, *, number: int, x: int, y: int) -> dict[str, Any]:
 
 
 def row_json(row: Row, *, number: int, y: int) -> dict[str, Any]:
-    """Return a heading as Grafana reads it."""
     return {
         "id": number,
         "type": "row",
@@ -80,9 +82,9 @@ def row_json(row: Row, *, number: int, y: int) -> dict[str, Any]:
     }
 
 
-def _target(query: Query, letter: str) -> dict[str, Any]:
+def _target(query: Query, ref_id: str) -> dict[str, Any]:
     return {
-        "refId": letter,
+        "refId": ref_id,
         "datasource": DATASOURCE,
         "expr": query.expr,
         "legendFormat": query.legend,
@@ -105,10 +107,10 @@ def _defaults(panel: Panel) -> dict[str, Any]:
     return defaults
 
 
-def _mapping(words: Mapping[str, tuple[str, str]]) -> dict[str, Any]:
+def _mapping(value_mappings: Mapping[str, tuple[str, str]]) -> dict[str, Any]:
     options = {
         value: {"text": text, "color": color, "index": index}
-        for index, (value, (text, color)) in enumerate(words.items())
+        for index, (value, (text, color)) in enumerate(value_mappings.items())
     }
     return {"type": "value", "options": options}
 
@@ -118,9 +120,9 @@ def _transformations(panel: Panel) -> list[dict[str, Any]]:
         return []
     names = {name: title for name, title in panel.columns.items() if title}
     order = {name: index for index, name in enumerate(panel.columns)}
-    keep = {"include": {"names": list(panel.columns)}}
+    field_filter = {"include": {"names": list(panel.columns)}}
     return [
-        {"id": "filterFieldsByName", "options": keep},
+        {"id": "filterFieldsByName", "options": field_filter},
         {"id": "organize", "options": {"renameByName": names, "indexByName": order}},
     ]
 

@@ -1,4 +1,7 @@
-"""PromQL that dashboards share: each expression is aggregated by what it is about, so two replicas are one line."""
+"""PromQL helpers for the dashboards.
+
+Every expression aggregates across operator replicas, so that two replicas produce a single series.
+"""
 
 from __future__ import annotations
 
@@ -12,35 +15,35 @@ YES_NO = {"0": ("no", RED), "1": ("yes", GREEN)}
 NONE_IS_GOOD = ((None, GREEN), (1, RED))
 
 
-def best(metric: str, by: str = "cluster, store", **more: str) -> str:
-    """Return the highest value over all processes that are scraped."""
-    return f"max by ({by}) (etcd_dr_{metric}{_selector(more)})"
+def best(metric: str, by: str = "cluster, store", **labels: str) -> str:
+    """Return a query for the maximum of a metric across all scraped processes."""
+    return f"max by ({by}) (etcd_dr_{metric}{_selector(labels)})"
 
 
-def worst(metric: str, by: str = "cluster, store", **more: str) -> str:
-    """Return the lowest value over all processes that are scraped."""
-    return f"min by ({by}) (etcd_dr_{metric}{_selector(more)})"
+def worst(metric: str, by: str = "cluster, store", **labels: str) -> str:
+    """Return a query for the minimum of a metric across all scraped processes."""
+    return f"min by ({by}) (etcd_dr_{metric}{_selector(labels)})"
 
 
-def increase(metric: str, by: str, **more: str) -> str:
-    """Return how often something was counted in the last interval, by all processes together.
+def increase(metric: str, by: str, **labels: str) -> str:
+    """Return a query for the increase of a counter in the last interval, summed across all processes.
 
-    `increase()` takes the first value that was scraped for the beginning. A series that is new in the interval counts
-    with all it has: an error code appears with its first error, and the first run may be over before the first scrape. A
-    gap of up to a day in what was scraped makes no series new.
+    PromQL's `increase()` uses the first sample as its baseline. It would miss the first error with a new code, or a run
+    that finishes before the first scrape. This query therefore counts the full value of a new series. A series is not
+    considered new after a scrape gap of up to one day.
     """
-    counter = f"etcd_dr_{metric}_total{_selector(more)}"
-    is_known = f"last_over_time({counter}[1d] offset $__rate_interval)"
-    return f"sum by ({by}) (({counter} unless {is_known}) or increase({counter}[$__rate_interval]))"
+    counter = f"etcd_dr_{metric}_total{_selector(labels)}"
+    earlier_samples = f"last_over_time({counter}[1d] offset $__rate_interval)"
+    return f"sum by ({by}) (({counter} unless {earlier_samples}) or increase({counter}[$__rate_interval]))"
 
 
 def age(metric: str) -> str:
-    """Return the seconds since a moment; nothing where it never was."""
+    """Return a query for the seconds since a timestamp metric. The query has no result if the timestamp is 0."""
     return f"time() - ({best(metric)} > 0)"
 
 
-def _selector(more: dict[str, str]) -> str:
-    return "{" + ", ".join(['cluster=~"$cluster"', *(f'{key}="{value}"' for key, value in more.items())]) + "}"
+def _selector(labels: dict[str, str]) -> str:
+    return "{" + ", ".join(['cluster=~"$cluster"', *(f'{key}="{value}"' for key, value in labels.items())]) + "}"
 
 
 VERDICTS = {

@@ -1,4 +1,4 @@
-"""Could it be recovered right now, what would it cost, and is that within the objectives?"""
+"""The Grafana dashboard for recovery readiness and compliance with the RPO and RTO."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from .queries import NONE_IS_GOOD, PLACE, UP_IS_GOOD, VERDICT, VERDICTS, age, be
 
 _ANSWERS = {"3": ("yes", GREEN), "2": ("yes, with caveats", ORANGE), "1": ("unknown", ORANGE), "0": ("no", RED)}
 _ANSWER = " or ".join(
-    f"({best('recoverable', answer=answer)} == 1) * 0 + {number}"
-    for number, answer in enumerate(("no", "unknown", "yes-but", "yes"))
+    f"({best('recoverable', answer=verdict)} == 1) * 0 + {number}"
+    for number, verdict in enumerate(("no", "unknown", "yes-but", "yes"))
 )
 READINESS: Sequence[Row | Panel] = (
     Row("Current status"),

@@ -1,4 +1,4 @@
-"""The way of a snapshot: runs, phases, what is stored, and what the operator does besides."""
+"""The Grafana dashboard for snapshot runs, storage, the change log and the operator's background tasks."""
 
 from __future__ import annotations
 

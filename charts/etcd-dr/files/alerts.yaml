@@ -6,8 +6,8 @@ Every expression aggregates over the scraped processes, for example with `max by
 its replacement, expose each series twice with different labels. That must not duplicate an alert, reset its `for` timer or
 break a join. If it matters how disagreeing replicas are combined, a comment in the rule explains the choice.
 */ -}}
-{{- $said := .Values.metrics.prometheusRule -}}
-{{- $runbooks := $said.runbookUrl | trimSuffix "/" -}}
+{{- $settings := .Values.metrics.prometheusRule -}}
+{{- $runbooks := $settings.runbookUrl | trimSuffix "/" -}}
 {{- /* Templates that Prometheus expands, not Helm. */ -}}
 {{- $cluster := "{{ $labels.cluster }}" -}}
 {{- $store := "{{ $labels.store }}" -}}
@@ -24,7 +24,7 @@ groups:
       - alert: EtcdDRSnapshotStale
         expr: >-
           time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) > 0)
-          > on (cluster, store) {{ $said.staleIntervals }} * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
+          > on (cluster, store) {{ $settings.staleIntervals }} * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
           or (time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) > 0)
           and on (cluster) max by (cluster) (etcd_dr_finding{code="snapshot.stale", severity="warning"}) > 0
           unless on (cluster, store) max by (cluster, store) (etcd_dr_schedule_interval_seconds))
@@ -40,7 +40,7 @@ groups:
       - alert: EtcdDRSnapshotStaleCritical
         expr: >-
           time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) > 0)
-          > on (cluster, store) 2 * {{ $said.staleIntervals }} * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
+          > on (cluster, store) 2 * {{ $settings.staleIntervals }} * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
         # After an outage of the operator, allow time for the first snapshot to finish.
         for: 15m
         labels: {severity: critical}
@@ -55,7 +55,7 @@ groups:
         expr: >-
           max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) == 0
           and on (cluster, store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
-        for: {{ $said.firstSnapshotMinutes }}m
+        for: {{ $settings.firstSnapshotMinutes }}m
         labels: {severity: critical}
         annotations:
           summary: etcd cluster {{ $cluster }} has no verified snapshot.
@@ -77,16 +77,16 @@ groups:
       - alert: EtcdDRTooFewRestorePoints
         # A new store has few snapshots, which is normal. Alert only if enough snapshots exist but are not verified.
         expr: >-
-          max by (cluster, store) (etcd_dr_restorable_points) < {{ $said.minRestorePoints }}
+          max by (cluster, store) (etcd_dr_restorable_points) < {{ $settings.minRestorePoints }}
           and on (cluster, store)
-          sum by (cluster, store) (max by (cluster, store, level) (etcd_dr_snapshots)) >= {{ $said.minRestorePoints }}
+          sum by (cluster, store) (max by (cluster, store, level) (etcd_dr_snapshots)) >= {{ $settings.minRestorePoints }}
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: etcd cluster {{ $cluster }} has too few verified snapshots.
           description: >-
             The number of verified snapshots of cluster {{ $cluster }} in store {{ $store }} is {{ $value }}, below the
-            minimum of {{ $said.minRestorePoints }}.
+            minimum of {{ $settings.minRestorePoints }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When a stored object differs from the uploaded data or from the members' data, or a record cannot be parsed
       - alert: EtcdDRStoredObjectDamaged
@@ -137,8 +137,8 @@ groups:
         # series. Small clusters are excluded because their key counts fluctuate widely.
         expr: >-
           abs(max by (cluster, store) (etcd_dr_live_keys)
-          / (avg_over_time(max by (cluster, store) (etcd_dr_live_keys)[7d:1h]) > {{ $said.sizeAnomalyMinKeys }}) - 1)
-          > {{ $said.sizeAnomalyShare }}
+          / (avg_over_time(max by (cluster, store) (etcd_dr_live_keys)[7d:1h]) > {{ $settings.sizeAnomalyMinKeys }}) - 1)
+          > {{ $settings.sizeAnomalyShare }}
           and on (cluster, store)
           count_over_time(max by (cluster, store) (etcd_dr_live_keys)[7d:1h]) >= 24
         for: 10m
@@ -178,7 +178,7 @@ groups:
         expr: >-
           min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1
           unless on (cluster, store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
-        for: {{ $said.firstSnapshotMinutes }}m
+        for: {{ $settings.firstSnapshotMinutes }}m
         labels: {severity: critical}
         annotations:
           summary: etcd cluster {{ $cluster }} is not currently recoverable.
@@ -190,7 +190,7 @@ groups:
       - alert: EtcdDRStoreUnreachable
         # Use the worst replica, because it may be the one that has to upload snapshots.
         expr: min by (cluster, store) (etcd_dr_store_probe_success) == 0
-        for: {{ $said.storeWarningMinutes }}m
+        for: {{ $settings.storeWarningMinutes }}m
         labels: {severity: warning}
         annotations:
           summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable.
@@ -202,7 +202,7 @@ groups:
       - alert: EtcdDRStoreUnreachableCritical
         # Use the best replica, so the alert fires only if no replica can read the store.
         expr: max by (cluster, store) (etcd_dr_store_probe_success) == 0
-        for: {{ $said.storeCriticalMinutes }}m
+        for: {{ $settings.storeCriticalMinutes }}m
         labels: {severity: critical}
         annotations:
           summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable from all replicas.
@@ -333,7 +333,7 @@ groups:
         expr: >-
           max by (cluster) (etcd_dr_member_revision)
           - on (cluster) group_right () max by (cluster, member) (etcd_dr_member_revision)
-          > {{ $said.revisionLag }}
+          > {{ $settings.revisionLag }}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -367,7 +367,7 @@ groups:
         expr: >-
           max by (cluster, member) (etcd_dr_member_db_size_bytes)
           / on (cluster, member) max by (cluster, member) (etcd_dr_member_db_quota_bytes)
-          > {{ $said.databaseFullShare }}
+          > {{ $settings.databaseFullShare }}
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -383,7 +383,7 @@ groups:
           min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
           < on (cluster, role, source, subject) clamp_max(
           0.25 * min by (cluster, role, source, subject) (etcd_dr_cert_lifetime_seconds),
-          {{ $said.certificateWarningDays }} * 86400)
+          {{ $settings.certificateWarningDays }} * 86400)
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -398,7 +398,7 @@ groups:
           min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
           < on (cluster, role, source, subject) clamp_max(
           0.25 * min by (cluster, role, source, subject) (etcd_dr_cert_lifetime_seconds),
-          {{ $said.certificateCriticalDays }} * 86400)
+          {{ $settings.certificateCriticalDays }} * 86400)
         labels: {severity: critical}
         annotations:
           summary: The {{ "{{ $labels.role }}" }} certificate of etcd cluster {{ $cluster }} is about to expire.
@@ -454,7 +454,7 @@ groups:
           time() - (max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) > 0)
           > on (cluster, store) (
           max by (cluster, store) (etcd_dr_drill_max_age_seconds)
-          or max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) * 0 + {{ $said.drillDays }} * 86400)
+          or max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) * 0 + {{ $settings.drillDays }} * 86400)
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -482,7 +482,7 @@ groups:
         # If replicas disagree, use the newest journal entry, which shows whether the recovery was resumed or aborted.
         expr: >-
           time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
-          > {{ $said.recoveryFailedMinutes }} * 60
+          > {{ $settings.recoveryFailedMinutes }} * 60
           and on (cluster, recovery)
           max by (cluster, recovery) (etcd_dr_recovery_state{state="failed"}) == 1
           unless on (cluster, recovery)
@@ -500,7 +500,7 @@ groups:
         # A leftover lock also counts, because it blocks other recoveries.
         expr: >-
           time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
-          > {{ $said.recoveryStuckMinutes }} * 60
+          > {{ $settings.recoveryStuckMinutes }} * 60
           and on (cluster, recovery)
           max by (cluster, recovery) (etcd_dr_recovery_state{state=~"running|stopped|aborting|locked|damaged"}) == 1
           unless on (cluster, recovery)
@@ -579,7 +579,7 @@ groups:
       - alert: EtcdDRWatchStale
         # Gauges keep their last value, so a hung health check would look healthy. The `for` duration gives a machine
         # that resumes from sleep time to run a new check.
-        expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > {{ $said.watchStaleMinutes }} * 60
+        expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > {{ $settings.watchStaleMinutes }} * 60
         for: 2m
         labels: {severity: critical}
         annotations:

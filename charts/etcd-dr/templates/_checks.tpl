@@ -1,39 +1,41 @@
 {{- /*
-What the program would refuse in `config`, told before anything is installed: a pod that ends at once takes no backups.
+Validates `config` before anything is installed, because a pod that fails at startup takes no backups. Prints one line
+per error, with the path, the problem and the fix.
 
-- One line for each mistake: its place, what is wrong, and what to write.
-- files/checks.yaml, made from the program's own model, says how each field is written. What ties fields together is here.
-- What an ETCD_DR_… variable lies over is left to the program, and so is what neither can see, such as a Secret's files.
+The field formats and constraints come from files/checks.yaml, which is generated from the configuration models.
+Settings that an ETCD_DR_… variable overrides, and the contents of Secrets, are checked only by the operator.
 */}}
-{{- define "etcd-dr.mistakes" -}}
+{{- define "etcd-dr.validateConfig" -}}
 {{- $checks := .Files.Get "files/checks.yaml" | fromYaml }}
-{{- $variables := include "etcd-dr.variables" . }}
+{{- $variables := include "etcd-dr.envNames" . }}
 {{- $config := dict }}
 {{- range $key, $value := include "etcd-dr.config" . | fromYaml }}
 {{- if not (regexMatch (printf " ETCD_DR_%s(__| )" (upper $key)) $variables) }}
 {{- $_ := set $config $key $value }}
 {{- end }}
 {{- end }}
-{{- $known := merge (dict "values" .Values) $checks }}
-{{- include "etcd-dr.mistakesIn" (dict "value" $config "rules" $checks.config "place" "config" "known" $known) }}
-{{- include "etcd-dr.mistakesOfClusters" $config }}
+{{- $context := merge (dict "values" .Values) $checks }}
+{{- include "etcd-dr.validateField" (dict "value" $config "rules" $checks.config "field" "config" "context" $context) }}
+{{- include "etcd-dr.validateClusters" $config }}
 {{- range $i, $cluster := $config.clusters }}
-{{- include "etcd-dr.mistakesOfGap" (dict "cluster" . "place" (printf "config.clusters[%d]" $i) "known" $known) }}
+{{- include "etcd-dr.validateAgainstSchedule" (dict "cluster" . "field" (printf "config.clusters[%d]" $i) "context" $context) }}
 {{- end }}
 {{- if not (contains " ETCD_DR_ENCRYPTION__" $variables) }}
-{{- include "etcd-dr.mistakesOfEncryption" $config }}
+{{- include "etcd-dr.validateEncryption" $config }}
 {{- end }}
 {{- end }}
 
-{{- /* Of what stands beside `config`: names of other charts, and names that Kubernetes or a registry would refuse. */}}
-{{- define "etcd-dr.mistakesOfValues" -}}
+{{- /*
+Validates the values outside `config`, including value names from other charts and invalid object or image names.
+*/}}
+{{- define "etcd-dr.validateValues" -}}
 {{- $values := .Values }}
-{{- range $name, $ours := (.Files.Get "files/checks.yaml" | fromYaml).other_names }}
+{{- range $name, $replacement := (.Files.Get "files/checks.yaml" | fromYaml).other_names }}
 {{- if get $values $name }}
-- {{ $name }} is not supported by this chart; use {{ $ours }}
+- {{ $name }} is not supported by this chart; use {{ $replacement }}
 {{ end }}
 {{- end }}
-{{- if and $values.signing.create (not (include "etcd-dr.secret" $values.signing)) (not (include "etcd-dr.seesCluster" .)) }}
+{{- if and $values.signing.create (not (include "etcd-dr.secret" $values.signing)) (not (include "etcd-dr.hasClusterAccess" .)) }}
 {{- $name := include "etcd-dr.signingSecret" . }}
 - signing.create requires Helm to have access to the cluster, or every render would generate a new key; create the Secret with these commands, and set signing.secretName: {{ $name }}
 {{- range default (list "signing.key") $values.signing.nodes }}
@@ -44,24 +46,24 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- if and $values.signing.nodes (not (include "etcd-dr.signingSecret" .)) }}
 - signing.nodes requires a Secret with the nodes' keys; set signing.create: true or signing.secretName
 {{ end }}
-{{- $sets := include "etcd-dr.statefulSets" . | fromYamlArray }}
+{{- $statefulSets := include "etcd-dr.statefulSets" . | fromYamlArray }}
 {{- $namespaces := list }}
-{{- range $sets }}{{ $namespaces = append $namespaces (dir .) }}{{ end }}
+{{- range $statefulSets }}{{ $namespaces = append $namespaces (dir .) }}{{ end }}
 {{- range $kind := list "secrets" "configMaps" }}
 {{- range get $values.statefulSets $kind }}
-{{- if not (ternary (has (dir .) $namespaces) (not (empty $sets)) (contains "/" .)) }}
+{{- if not (ternary (has (dir .) $namespaces) (not (empty $statefulSets)) (contains "/" .)) }}
 - statefulSets.{{ $kind }} lists {{ . }}, which is not in the namespace of any configured StatefulSet; use NAMESPACE/NAME with the namespace from a cluster's control_plane.pods.statefulset
 {{ end }}
 {{- end }}
 {{- end }}
 {{- if $values.recovery.enabled }}
-{{- if not (include "etcd-dr.api" .) }}
+{{- if not (include "etcd-dr.usesKubernetesApi" .) }}
 - recovery.enabled requires the Kubernetes API; set config.kubernetes: {}
 {{ end }}
 {{- if not (contains "\"platform\":\"pods\"" (toJson $values.config)) }}
 - recovery.enabled requires a cluster with control_plane: {platform: pods}; to recover other clusters, run `etcd-dr recover run` outside the cluster
 {{ end }}
-{{- else if or $values.recovery.bind $values.recovery.identitySecretName (include "etcd-dr.said" (list $values.config "kubernetes.recoveries")) }}
+{{- else if or $values.recovery.bind $values.recovery.identitySecretName (include "etcd-dr.valueAt" (list $values.config "kubernetes.recoveries")) }}
 - recovery.bind, recovery.identitySecretName and config.kubernetes.recoveries have no effect on their own; set recovery.enabled: true
 {{ end }}
 {{- if regexMatch ":[^/]*$|@" $values.image.repository }}
@@ -70,90 +72,96 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- if and (not (kindIs "string" $values.image.tag)) (contains "." (toJson $values.image.tag)) }}
 - image.tag {{ toJson $values.image.tag }} must be a string; quote it, because YAML reads 1.10 as the number 1.1
 {{ end }}
-{{- /* A pod whose volume is full is evicted, with all changes that wait there. */}}
-{{- $waiting := 0 }}
+{{- /* If the scratch volume fills up, the pod is evicted and its buffered changes are lost. */}}
+{{- $bufferBytes := 0 }}
 {{- range default list (include "etcd-dr.config" . | fromYaml).clusters }}
 {{- if and (kindIs "map" .) (eq (dig "changes" "enabled" "" . | toString) "true") (ne (toString .scratch) "false") }}
-{{- $waiting = add $waiting 536870912 (dig "changes" "max_waiting_bytes" 1073741824 . | int64) }}
+{{- $bufferBytes = add $bufferBytes 536870912 (dig "changes" "max_waiting_bytes" 1073741824 . | int64) }}
 {{- end }}
 {{- end }}
-{{- $room := include "etcd-dr.bytes" $values.scratch.sizeLimit | int64 }}
-{{- if and $room (gt $waiting $room) }}
-- scratch.sizeLimit {{ $values.scratch.sizeLimit }} is too small to buffer changes while the store is unreachable; use at least {{ ceil (divf $waiting 1073741824) }}Gi plus the size of the largest database, or reduce config.clusters[].changes.max_waiting_bytes
+{{- $scratchBytes := include "etcd-dr.bytes" $values.scratch.sizeLimit | int64 }}
+{{- if and $scratchBytes (gt $bufferBytes $scratchBytes) }}
+- scratch.sizeLimit {{ $values.scratch.sizeLimit }} is too small to buffer changes while the store is unreachable; use at least {{ ceil (divf $bufferBytes 1073741824) }}Gi plus the size of the largest database, or reduce config.clusters[].changes.max_waiting_bytes
 {{ end }}
 {{- $memory := include "etcd-dr.bytes" (dig "limits" "memory" "" (default dict $values.resources)) | int64 }}
-{{- if and $memory (eq $values.scratch.medium "Memory") (gt $waiting $memory) }}
-- scratch.medium "Memory" counts toward resources.limits.memory ({{ $values.resources.limits.memory }}), which is too small to buffer changes while the store is unreachable; remove scratch.medium, or set a limit above {{ ceil (divf $waiting 1073741824) }}Gi
+{{- if and $memory (eq $values.scratch.medium "Memory") (gt $bufferBytes $memory) }}
+- scratch.medium "Memory" counts toward resources.limits.memory ({{ $values.resources.limits.memory }}), which is too small to buffer changes while the store is unreachable; remove scratch.medium, or set a limit above {{ ceil (divf $bufferBytes 1073741824) }}Gi
 {{ end }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" (include "etcd-dr.fullname" .)) }}
 - {{ ternary "fullnameOverride" "nameOverride" (not (empty $values.fullnameOverride)) }} results in the invalid Kubernetes name {{ include "etcd-dr.fullname" . | quote }}; use only a-z, 0-9 and '-', and start with a letter
 {{ end }}
 {{- end }}
 
-{{- /* A quantity of Kubernetes in bytes, such as 8Gi; 0: it is written in another way. */}}
+{{- /* Converts a Kubernetes quantity such as 8Gi to bytes. Returns 0 for an unsupported format. */}}
 {{- define "etcd-dr.bytes" -}}
 {{- $units := dict "" 1 "k" 1000 "M" 1000000 "G" 1000000000 "T" 1000000000000 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
-{{- $said := toString . }}
-{{- if regexMatch "^[0-9.]+([kMGT]|[KMGT]i)?$" $said }}
-{{- mulf (regexFind "^[0-9.]+" $said | float64) (get $units (regexFind "[A-Za-z]*$" $said)) | int64 }}
+{{- $quantity := toString . }}
+{{- if regexMatch "^[0-9.]+([kMGT]|[KMGT]i)?$" $quantity }}
+{{- mulf (regexFind "^[0-9.]+" $quantity | float64) (get $units (regexFind "[A-Za-z]*$" $quantity)) | int64 }}
 {{- else }}0{{ end }}
 {{- end }}
 
-{{- /* The names of the variables in `env`, each between spaces. */}}
-{{- define "etcd-dr.variables" }} {{ range include "etcd-dr.env" . | fromYamlArray }}{{ .name }} {{ end }}{{ end }}
+{{- /* The names of the user's environment variables, each surrounded by spaces. */}}
+{{- define "etcd-dr.envNames" }} {{ range include "etcd-dr.env" . | fromYamlArray }}{{ .name }} {{ end }}{{ end }}
 
-{{- /* Of a value and all below it. `rules`: those of its fields, or the kind of the value itself; lists are gone through. */}}
-{{- define "etcd-dr.mistakesIn" -}}
-{{- $at := . }}
+{{- /*
+Validates `value` recursively. `rules` is either a format name or a mapping with the rules for each field. The rules of
+a list apply to each of its entries.
+*/}}
+{{- define "etcd-dr.validateField" -}}
+{{- $args := . }}
 {{- if kindIs "slice" .value }}
 {{- $names := list }}
-{{- range $i, $each := .value }}
-{{- if kindIs "map" $each }}
-{{- if and $each.name (has $each.name $names) }}
-- {{ $at.place }}[{{ $i }}].name {{ quote $each.name }} is a duplicate; use a unique name for each entry
+{{- range $i, $entry := .value }}
+{{- if kindIs "map" $entry }}
+{{- if and $entry.name (has $entry.name $names) }}
+- {{ $args.field }}[{{ $i }}].name {{ quote $entry.name }} is a duplicate; use a unique name for each entry
 {{ end }}
-{{- $names = append $names $each.name }}
+{{- $names = append $names $entry.name }}
 {{- end }}
-{{- include "etcd-dr.mistakesIn" (dict "value" $each "rules" $at.rules "place" (printf "%s[%d]" $at.place $i) "known" $at.known) }}
+{{- include "etcd-dr.validateField" (dict "value" $entry "rules" $args.rules "field" (printf "%s[%d]" $args.field $i) "context" $args.context) }}
 {{- end }}
 {{- else if and (kindIs "map" .value) (kindIs "map" .rules) }}
 {{- range .rules.ties }}
-{{- include "etcd-dr.mistakeOfTie" (dict "tie" . "value" $at.value "place" $at.place "known" $at.known) }}
+{{- include "etcd-dr.validateConstraint" (dict "constraint" . "value" $args.value "field" $args.field "context" $args.context) }}
 {{- end }}
 {{- range $key, $value := .value }}
-{{- if hasKey $at.rules $key }}
-{{- include "etcd-dr.mistakesIn" (dict "value" $value "rules" (get $at.rules $key) "place" (printf "%s.%s" $at.place $key) "known" $at.known) }}
+{{- if hasKey $args.rules $key }}
+{{- include "etcd-dr.validateField" (dict "value" $value "rules" (get $args.rules $key) "field" (printf "%s.%s" $args.field $key) "context" $args.context) }}
 {{- end }}
 {{- end }}
 {{- else if and (kindIs "string" .value) (kindIs "string" .rules) }}
 {{- if eq .rules "file" }}
-{{- include "etcd-dr.mistakeOfFile" . }}
+{{- include "etcd-dr.validateFile" . }}
 {{- else }}
-{{- include "etcd-dr.mistakeOfText" . }}
+{{- include "etcd-dr.validateFormat" . }}
 {{- end }}
 {{- end }}
 {{- end }}
 
-{{- /* What a value has at a place such as `companions.kubeadm`, as text; empty: nothing, or what means nothing. */}}
-{{- define "etcd-dr.said" -}}
-{{- $found := first . }}
+{{- /*
+Returns the value at a dotted path such as `companions.kubeadm` as a string, or an empty string if it is unset, empty or
+false. The arguments are the mapping and the path.
+*/}}
+{{- define "etcd-dr.valueAt" -}}
+{{- $value := first . }}
 {{- range splitList "." (last .) }}
-{{- $found = ternary (get (ternary $found dict (kindIs "map" $found)) .) "" (kindIs "map" $found) }}
+{{- $value = ternary (get (ternary $value dict (kindIs "map" $value)) .) "" (kindIs "map" $value) }}
 {{- end }}
-{{- if $found }}{{ ternary $found (toJson $found) (kindIs "string" $found) }}{{ end }}
+{{- if $value }}{{ ternary $value (toJson $value) (kindIs "string" $value) }}{{ end }}
 {{- end }}
 
-{{- /* "true" where every field matches its pattern. */}}
+{{- /* Returns "true" if every field matches its pattern. The arguments are the mapping and the patterns by field. */}}
 {{- define "etcd-dr.matches" -}}
 {{- $value := first . }}
 {{- $matches := true }}
 {{- range $field, $pattern := last . }}
-{{- $matches = and $matches (regexMatch $pattern (include "etcd-dr.said" (list $value $field))) }}
+{{- $matches = and $matches (regexMatch $pattern (include "etcd-dr.valueAt" (list $value $field))) }}
 {{- end }}
 {{- if $matches }}true{{ end }}
 {{- end }}
 
-{{- /* The seconds of a duration, to count with. */}}
+{{- /* Converts a duration to seconds. The arguments are the duration and the seconds per unit. */}}
 {{- define "etcd-dr.seconds" -}}
 {{- $units := last . }}
 {{- $seconds := 0.0 }}
@@ -163,188 +171,193 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- $seconds }}
 {{- end }}
 
-{{- /* Of fields that are tied, as tools/chart_checks.py describes each kind of tie. */}}
-{{- define "etcd-dr.mistakeOfTie" -}}
-{{- $at := . }}
-{{- if .tie.when }}
-{{- if and (include "etcd-dr.matches" (list .value .tie.when)) (not (include "etcd-dr.matches" (list .value .tie.then))) }}
-- {{ .place }} {{ .tie.mistake }}
+{{- /* Validates one constraint between fields. tools/chart_checks.py describes the types of constraints. */}}
+{{- define "etcd-dr.validateConstraint" -}}
+{{- $args := . }}
+{{- if .constraint.when }}
+{{- if and (include "etcd-dr.matches" (list .value .constraint.when)) (not (include "etcd-dr.matches" (list .value .constraint.then))) }}
+- {{ .field }} {{ .constraint.mistake }}
 {{ end }}
-{{- else if .tie.times }}
+{{- else if .constraint.times }}
 {{- $sum := 0.0 }}
-{{- range $field, $times := .tie.times }}
-{{- $said := get $at.value $field }}
-{{- $sum = addf $sum (mulf $times (ternary (include "etcd-dr.seconds" (list $said $at.known.seconds)) (get $at.tie.usual $field) (not (empty $said)))) }}
+{{- range $field, $weight := .constraint.times }}
+{{- $duration := get $args.value $field }}
+{{- $sum = addf $sum (mulf $weight (ternary (include "etcd-dr.seconds" (list $duration $args.context.seconds)) (get $args.constraint.usual $field) (not (empty $duration)))) }}
 {{- end }}
-{{- if or (lt $sum 0.0) (and (eq $sum 0.0) (not .tie.may_be_zero)) }}
-- {{ .place }} {{ .tie.mistake }}
+{{- if or (lt $sum 0.0) (and (eq $sum 0.0) (not .constraint.may_be_zero)) }}
+- {{ .field }} {{ .constraint.mistake }}
 {{ end }}
-{{- else if .tie.distinct }}
-{{- $each := get .value .tie.distinct }}
-{{- if kindIs "string" $each }}{{ $each = $each | nospace | splitList "," | compact }}{{ end }}
-{{- if ne (len (default list $each)) (default list $each | uniq | len) }}
-- {{ .place }}.{{ .tie.distinct }} contains a duplicate entry; remove it
+{{- else if .constraint.distinct }}
+{{- $entries := get .value .constraint.distinct }}
+{{- if kindIs "string" $entries }}{{ $entries = $entries | nospace | splitList "," | compact }}{{ end }}
+{{- if ne (len (default list $entries)) (default list $entries | uniq | len) }}
+- {{ .field }}.{{ .constraint.distinct }} contains a duplicate entry; remove it
 {{ end }}
 {{- else }}
-{{- include "etcd-dr.mistakeOfGiven" . }}
+{{- include "etcd-dr.validatePresence" . }}
 {{- end }}
 {{- end }}
 
-{{- /* Of fields that go together, of which one needs the other, or of which exactly one is given. */}}
-{{- define "etcd-dr.mistakeOfGiven" -}}
-{{- $at := . }}
-{{- $given := list }}
+{{- /* Validates a `together`, `needs` or `one` constraint, which depend only on whether fields are set. */}}
+{{- define "etcd-dr.validatePresence" -}}
+{{- $args := . }}
+{{- $present := list }}
 {{- $missing := list }}
-{{- range concat (default list .tie.together) (default list .tie.needs) (default list .tie.one) }}
-{{- if and (hasKey $at.value .) (not (kindIs "invalid" (get $at.value .))) }}{{ $given = append $given . }}{{ else }}{{ $missing = append $missing . }}{{ end }}
+{{- range concat (default list .constraint.together) (default list .constraint.needs) (default list .constraint.one) }}
+{{- if and (hasKey $args.value .) (not (kindIs "invalid" (get $args.value .))) }}{{ $present = append $present . }}{{ else }}{{ $missing = append $missing . }}{{ end }}
 {{- end }}
-{{- if .tie.one }}
-{{- if ne (len $given) 1 }}
-- {{ .place }} has {{ join " and " $given | default (printf "neither %s" (join " nor " .tie.one)) }}; specify exactly one of {{ join " and " .tie.one }}
+{{- if .constraint.one }}
+{{- if ne (len $present) 1 }}
+- {{ .field }} has {{ join " and " $present | default (printf "neither %s" (join " nor " .constraint.one)) }}; specify exactly one of {{ join " and " .constraint.one }}
 {{ end }}
-{{- else if and $given $missing (or .tie.together (has (first .tie.needs) $given)) }}
-- {{ .place }} has {{ first $given }} without {{ first $missing }}; specify {{ ternary "both or neither" (printf "%s as well" (first $missing)) (hasKey .tie "together") }}
+{{- else if and $present $missing (or .constraint.together (has (first .constraint.needs) $present)) }}
+- {{ .field }} has {{ first $present }} without {{ first $missing }}; specify {{ ternary "both or neither" (printf "%s as well" (first $missing)) (hasKey .constraint "together") }}
 {{ end }}
 {{- end }}
 
-{{- define "etcd-dr.mistakeOfText" -}}
-{{- $at := . }}
-{{- $kind := get .known.kinds .rules }}
+{{- define "etcd-dr.validateFormat" -}}
+{{- $args := . }}
+{{- $format := get .context.kinds .rules }}
 {{- $texts := list .value }}
-{{- /* One text for a whole list; an entry of a list has its number behind it. */}}
-{{- if and (hasKey $kind "separator") (not (hasSuffix "]" .place)) }}
+{{- /* Split a string that represents a list. If the path ends with an index, the string is a single entry. */}}
+{{- if and (hasKey $format "separator") (not (hasSuffix "]" .field)) }}
 {{- $texts = list }}
-{{- range regexReplaceAll $kind.separator .value "\n${1}" | splitList "\n" }}{{ with trim . }}{{ $texts = append $texts . }}{{ end }}{{ end }}
+{{- range regexReplaceAll $format.separator .value "\n${1}" | splitList "\n" }}{{ with trim . }}{{ $texts = append $texts . }}{{ end }}{{ end }}
 {{- $texts = default (list "") $texts }}
 {{- end }}
 {{- range $text := $texts }}
-{{- $mistake := ternary "" $kind.mistake (regexMatch $kind.pattern $text) }}
-{{- range $pattern, $other := $kind.but }}{{ if regexMatch $pattern $text }}{{ $mistake = $other }}{{ end }}{{ end }}
-{{- if and $kind.multiple_of (not $mistake) }}
-{{- $seconds := include "etcd-dr.seconds" (list $text $at.known.seconds) | float64 | int64 }}
-{{- if mod $seconds $kind.multiple_of }}{{ $mistake = $kind.mistake }}{{ end }}
+{{- $message := ternary "" $format.mistake (regexMatch $format.pattern $text) }}
+{{- range $pattern, $specialMessage := $format.but }}{{ if regexMatch $pattern $text }}{{ $message = $specialMessage }}{{ end }}{{ end }}
+{{- if and $format.multiple_of (not $message) }}
+{{- $seconds := include "etcd-dr.seconds" (list $text $args.context.seconds) | float64 | int64 }}
+{{- if mod $seconds $format.multiple_of }}{{ $message = $format.mistake }}{{ end }}
 {{- end }}
-{{- if $mistake }}
-{{- /* Credentials stand before an @; a schedule begins with one. */}}
-{{- $isSecret := or $kind.is_secret (regexMatch ".@" $text) }}
-- {{ $at.place }}{{ if not $isSecret }} {{ $text | trunc 80 | quote }}{{ end }} {{ $mistake }}
-{{ else if and (eq $at.rules "recipient") (regexMatch "(?i)^\\s*age1[^1]+$" $text) (not (include "etcd-dr.isWhole" (list $text $at.known.checksum))) }}
-- {{ $at.place }} has an invalid checksum; copy the public key again from the output of age-keygen
-{{ else if and (eq $at.rules "cron") (regexMatch "(?i)^\\s*(@?every\\s+)?[0-9.]+\\s*[a-z]" $text) }}
-{{- include "etcd-dr.mistakeOfInterval" (dict "text" $text "place" $at.place "known" $at.known) }}
-{{- else if eq $at.rules "cron" }}
+{{- if $message }}
+{{- /* Text before an @ may be credentials. A leading @ is a schedule such as @daily. */}}
+{{- $isSecret := or $format.is_secret (regexMatch ".@" $text) }}
+- {{ $args.field }}{{ if not $isSecret }} {{ $text | trunc 80 | quote }}{{ end }} {{ $message }}
+{{ else if and (eq $args.rules "recipient") (regexMatch "(?i)^\\s*age1[^1]+$" $text) (not (include "etcd-dr.hasValidChecksum" (list $text $args.context.checksum))) }}
+- {{ $args.field }} has an invalid checksum; copy the public key again from the output of age-keygen
+{{ else if and (eq $args.rules "cron") (regexMatch "(?i)^\\s*(@?every\\s+)?[0-9.]+\\s*[a-z]" $text) }}
+{{- include "etcd-dr.validateInterval" (dict "text" $text "field" $args.field "context" $args.context) }}
+{{- else if eq $args.rules "cron" }}
 {{- $numbers := upper $text }}
-{{- range $name, $number := $at.known.numbers }}
+{{- range $name, $number := $args.context.numbers }}
 {{- $numbers = replace $name (toString $number) $numbers }}
 {{- end }}
 {{- range regexFindAll "[0-9]+-[0-9]+" $numbers -1 }}
-{{- $ends := splitList "-" . }}
-{{- if gt (first $ends | atoi) (last $ends | atoi) }}
-- {{ $at.place }} {{ quote $text }} contains a descending range ({{ . }}); split it into two ranges, such as 22-23,0-6, or use 7 for Sunday
+{{- $bounds := splitList "-" . }}
+{{- if gt (first $bounds | atoi) (last $bounds | atoi) }}
+- {{ $args.field }} {{ quote $text }} contains a descending range ({{ . }}); split it into two ranges, such as 22-23,0-6, or use 7 for Sunday
 {{ end }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
 
-{{- /* Of an interval that no five fields can mean; the next shorter one can be written. */}}
-{{- define "etcd-dr.mistakeOfInterval" -}}
+{{- /* Rejects an interval that cron cannot express, and suggests the next shorter interval. */}}
+{{- define "etcd-dr.validateInterval" -}}
 {{- $interval := regexReplaceAll "(?i)^\\s*@?every" .text "" }}
-{{- $seconds := include "etcd-dr.seconds" (list $interval .known.seconds) | float64 }}
-{{- $nearest := first .known.intervals }}
-{{- range .known.intervals }}{{ if ge $seconds (float64 .seconds) }}{{ $nearest = . }}{{ end }}{{ end }}
+{{- $seconds := include "etcd-dr.seconds" (list $interval .context.seconds) | float64 }}
+{{- $nearest := first .context.intervals }}
+{{- range .context.intervals }}{{ if ge $seconds (float64 .seconds) }}{{ $nearest = . }}{{ end }}{{ end }}
 {{- if ne $seconds (float64 $nearest.seconds) }}
-- {{ .place }} {{ quote .text }} does not divide an hour or a day evenly, so cron cannot express it; use {{ quote $nearest.fields }}
+- {{ .field }} {{ quote .text }} does not divide an hour or a day evenly, so cron cannot express it; use {{ quote $nearest.fields }}
 {{ end }}
 {{- end }}
 
-{{- /* "true" where the checksum of an age key is right: its letters go one by one through a state of six. */}}
-{{- define "etcd-dr.isWhole" -}}
+{{- /* Returns "true" if an age key has a valid Bech32 checksum. The checksum state has six characters. */}}
+{{- define "etcd-dr.hasValidChecksum" -}}
 {{- $tables := last . }}
 {{- $letters := $tables.letters }}
 {{- $state := $tables.begin }}
 {{- range $letter := first . | trim | lower | trimPrefix "age1" | splitList "" }}
-{{- $added := splitList "" (index $tables.feedback (splitList (substr 0 1 $state) $letters | first | len)) }}
-{{- $moved := splitList "" (printf "%s%s" (substr 1 6 $state) $letter) }}
+{{- $feedback := splitList "" (index $tables.feedback (splitList (substr 0 1 $state) $letters | first | len)) }}
+{{- $shifted := splitList "" (printf "%s%s" (substr 1 6 $state) $letter) }}
 {{- $state = "" }}
-{{- range $i, $one := $moved }}
-{{- $row := index $tables.xor (splitList $one $letters | first | len) | splitList "" }}
-{{- $state = printf "%s%s" $state (index $row (splitList (index $added $i) $letters | first | len)) }}
+{{- range $i, $char := $shifted }}
+{{- $row := index $tables.xor (splitList $char $letters | first | len) | splitList "" }}
+{{- $state = printf "%s%s" $state (index $row (splitList (index $feedback $i) $letters | first | len)) }}
 {{- end }}
 {{- end }}
 {{- if eq $state "qqqqqp" }}true{{ end }}
 {{- end }}
 
-{{- /* Of times that the schedule bounds; of schedules that are not common, the program says so. */}}
-{{- define "etcd-dr.mistakesOfGap" -}}
+{{- /*
+Compares the jitter and the retention period with the schedule's interval. Only common schedules are checked here. The
+operator checks the others.
+*/}}
+{{- define "etcd-dr.validateAgainstSchedule" -}}
 {{- $schedule := default dict .cluster.schedule }}
 {{- $fields := regexReplaceAll "\\s+" (toString $schedule.cron | trim) " " }}
 {{- $fields = regexReplaceAll "^[0-9]+ " $fields "0 " }}
 {{- $fields = regexReplaceAll "^0 [0-9]+ " $fields "0 0 " }}
-{{- if hasKey .known.gaps $fields }}
-{{- $gap := get .known.gaps $fields | float64 }}
-{{- $jitter := include "etcd-dr.seconds" (list $schedule.jitter .known.seconds) | float64 }}
+{{- if hasKey .context.gaps $fields }}
+{{- $gap := get .context.gaps $fields | float64 }}
+{{- $jitter := include "etcd-dr.seconds" (list $schedule.jitter .context.seconds) | float64 }}
 {{- if and (gt $jitter 0.0) (ge $jitter $gap) }}
-- {{ .place }}.schedule.jitter {{ quote $schedule.jitter }} must be shorter than the time between two runs of {{ quote $schedule.cron }}, or runs could start out of order; use a shorter jitter, such as 1m
+- {{ .field }}.schedule.jitter {{ quote $schedule.jitter }} must be shorter than the time between two runs of {{ quote $schedule.cron }}, or runs could start out of order; use a shorter jitter, such as 1m
 {{ end }}
 {{- $within := (default dict .cluster.retention).keep_within }}
-{{- $kept := include "etcd-dr.seconds" (list $within .known.seconds) | float64 }}
-{{- if and (gt $kept 0.0) (lt $kept $gap) }}
-- {{ .place }}.retention.keep_within {{ quote $within }} is shorter than the time between two runs of {{ quote $schedule.cron }}, so only the newest snapshot would be kept; use a longer duration, such as 7d
+{{- $retention := include "etcd-dr.seconds" (list $within .context.seconds) | float64 }}
+{{- if and (gt $retention 0.0) (lt $retention $gap) }}
+- {{ .field }}.retention.keep_within {{ quote $within }} is shorter than the time between two runs of {{ quote $schedule.cron }}, so only the newest snapshot would be kept; use a longer duration, such as 7d
 {{ end }}
 {{- end }}
 {{- end }}
 
 {{- /*
-Of the name of a file that is not in the pod. An image has files of its own below /usr, /opt and /etc/ssl, and the cluster puts
-some below /run/secrets; what only a recovery reads may lie on the machine of whoever carries it out.
+Rejects a file path that is not mounted in the pod.
+
+Paths that the image provides (such as /usr, /opt and /etc/ssl) or that the cluster injects (/run/secrets) are allowed.
+Files that only a recovery reads are also allowed, because the recovery may run on another machine.
 */}}
-{{- define "etcd-dr.mistakeOfFile" -}}
+{{- define "etcd-dr.validateFile" -}}
 {{- $path := .value }}
-{{- $isElsewhere := regexMatch "^/(usr|opt|dev|tmp|vault|var/lib/etcd-dr|etc/(ssl|pki|ca-certificates)|(var/)?run/secrets/[^/]+)/" $path }}
-{{- /* What is written to the pod alone ends with it. */}}
-{{- $isElsewhere = and $isElsewhere (not (hasSuffix ".directory.path" .place)) }}
-{{- $isOfRecovery := regexMatch "[.](control_plane|identity_files|tools|scratch_dir|state_dir)\\b" .place }}
+{{- $isProvided := regexMatch "^/(usr|opt|dev|tmp|vault|var/lib/etcd-dr|etc/(ssl|pki|ca-certificates)|(var/)?run/secrets/[^/]+)/" $path }}
+{{- /* A directory store must be on a mounted volume, or its snapshots would be lost with the pod. */}}
+{{- $isProvided = and $isProvided (not (hasSuffix ".directory.path" .field)) }}
+{{- $isForRecovery := regexMatch "[.](control_plane|identity_files|tools|scratch_dir|state_dir)\\b" .field }}
 {{- if not $path }}
-- {{ .place }} is empty; specify a file path, or remove the key
+- {{ .field }} is empty; specify a file path, or remove the key
 {{ else if regexMatch "-----BEGIN|\\n." $path }}
-- {{ .place }} must be a file path, not the contents of a file; store the contents in a Secret, and specify the mounted path
-{{ else if or (regexMatch "^/(etc/etcd-dr|etc/kubernetes|var/run/secrets/talos.dev)/" $path) (not (or $isElsewhere $isOfRecovery)) }}
-{{- $values := .known.values }}
-{{- $isThere := hasPrefix "/etc/etcd-dr/config/" $path }}
-{{- $missing := "mount it with extraVolumes and extraVolumeMounts" }}
+- {{ .field }} must be a file path, not the contents of a file; store the contents in a Secret, and specify the mounted path
+{{ else if or (regexMatch "^/(etc/etcd-dr|etc/kubernetes|var/run/secrets/talos.dev)/" $path) (not (or $isProvided $isForRecovery)) }}
+{{- $values := .context.values }}
+{{- $isMounted := hasPrefix "/etc/etcd-dr/config/" $path }}
+{{- $hint := "mount it with extraVolumes and extraVolumeMounts" }}
 {{- if hasPrefix "/etc/etcd-dr/pki/" $path }}
-{{- $isThere = or (include "etcd-dr.secret" $values.etcdCertificates) $values.etcdCertificates.hostPath }}
-{{- $missing = "set etcdCertificates.secretName to the Secret that contains it" }}
+{{- $isMounted = or (include "etcd-dr.secret" $values.etcdCertificates) $values.etcdCertificates.hostPath }}
+{{- $hint = "set etcdCertificates.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/store/" $path }}
-{{- $isThere = include "etcd-dr.secret" $values.storeCredentials }}
-{{- $missing = "set storeCredentials.secretName to the Secret that contains it" }}
+{{- $isMounted = include "etcd-dr.secret" $values.storeCredentials }}
+{{- $hint = "set storeCredentials.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/signing/" $path }}
-{{- $isThere = or $values.signing.create (include "etcd-dr.secret" $values.signing) }}
-{{- $missing = "set signing.create: true, or set signing.secretName to the Secret that contains it" }}
+{{- $isMounted = or $values.signing.create (include "etcd-dr.secret" $values.signing) }}
+{{- $hint = "set signing.create: true, or set signing.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/identity/" $path }}
-{{- $isThere = $values.recovery.identitySecretName }}
-{{- $missing = "set recovery.identitySecretName to the Secret that contains it" }}
+{{- $isMounted = $values.recovery.identitySecretName }}
+{{- $hint = "set recovery.identitySecretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/page/" $path }}
-{{- $isThere = include "etcd-dr.secret" $values.page }}
-{{- $missing = "set page.secretName to the Secret that contains it" }}
+{{- $isMounted = include "etcd-dr.secret" $values.page }}
+{{- $hint = "set page.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/var/run/secrets/talos.dev/" $path }}
-{{- $isThere = $values.talos.serviceAccount }}
-{{- $missing = "set talos.serviceAccount: true" }}
+{{- $isMounted = $values.talos.serviceAccount }}
+{{- $hint = "set talos.serviceAccount: true" }}
 {{- else if hasPrefix "/etc/kubernetes/pki/etcd/" $path }}
-{{- $missing = printf "set etcdCertificates.hostPath: /etc/kubernetes/pki/etcd, and change the path to /etc/etcd-dr/pki/%s" (base $path) }}
+{{- $hint = printf "set etcdCertificates.hostPath: /etc/kubernetes/pki/etcd, and change the path to /etc/etcd-dr/pki/%s" (base $path) }}
 {{- end }}
 {{- range $values.extraVolumeMounts }}
-{{- $isThere = or $isThere (hasPrefix (printf "%s/" (trimSuffix "/" .mountPath)) (printf "%s/" $path)) }}
+{{- $isMounted = or $isMounted (hasPrefix (printf "%s/" (trimSuffix "/" .mountPath)) (printf "%s/" $path)) }}
 {{- end }}
-{{- /* An injector is told by annotations where to write. */}}
-{{- if not (or $isThere (contains (dir $path) (toJson $values.podAnnotations))) }}
-- {{ .place }} {{ quote $path }} is not mounted in the pod; {{ $missing }}
+{{- /* A secret injector may create the file if a pod annotation mentions its directory. */}}
+{{- if not (or $isMounted (contains (dir $path) (toJson $values.podAnnotations))) }}
+- {{ .field }} {{ quote $path }} is not mounted in the pod; {{ $hint }}
 {{ end }}
 {{- end }}
 {{- end }}
 
-{{- define "etcd-dr.mistakesOfClusters" -}}
+{{- define "etcd-dr.validateClusters" -}}
 {{- $config := . }}
 {{- $stores := list }}
 {{- range .stores }}{{ $stores = append $stores .name }}{{ end }}
@@ -358,38 +371,38 @@ some below /run/secrets; what only a recovery reads may lie on the machine of wh
 {{- end }}
 {{- end }}
 {{- range $i, $cluster := .clusters }}
-{{- $place := printf "config.clusters[%d]" $i }}
+{{- $field := printf "config.clusters[%d]" $i }}
 {{- if and (hasKey $config "stores") (kindIs "string" .store) (not (has .store $stores)) }}
-- {{ $place }}.store {{ quote .store }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
+- {{ $field }}.store {{ quote .store }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
 {{ end }}
-{{- $watched := "" }}{{ with .watch }}{{ $watched = .store }}{{ end }}
-{{- if and $watched (hasKey $config "stores") (not (has $watched $stores)) }}
-- {{ $place }}.watch.store {{ quote $watched }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
+{{- $externalStore := "" }}{{ with .watch }}{{ $externalStore = .store }}{{ end }}
+{{- if and $externalStore (hasKey $config "stores") (not (has $externalStore $stores)) }}
+- {{ $field }}.watch.store {{ quote $externalStore }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
 {{ end }}
-{{- if and $watched (eq $watched (toString .store)) }}
-- {{ $place }}.store must differ from watch.store, which is read-only; specify another store for the verification results
+{{- if and $externalStore (eq $externalStore (toString .store)) }}
+- {{ $field }}.store must differ from watch.store, which is read-only; specify another store for the verification results
 {{ end }}
-{{- if and $watched (not .store) (ne (len (without $stores $watched)) 1) }}
-- {{ $place }}.store is required for the verification results of external backups; specify a store other than {{ quote $watched }}
+{{- if and $externalStore (not .store) (ne (len (without $stores $externalStore)) 1) }}
+- {{ $field }}.store is required for the verification results of external backups; specify a store other than {{ quote $externalStore }}
 {{ end }}
-{{- if not (or .store $watched) }}
-- {{ $place }}.store is required; specify the name of an entry in config.stores
+{{- if not (or .store $externalStore) }}
+- {{ $field }}.store is required; specify the name of an entry in config.stores
 {{ end }}
-{{- $isInPods := eq (include "etcd-dr.said" (list . "control_plane.platform")) "pods" }}
-{{- if and (kindIs "map" .etcd) (not $isInPods) (not (include "etcd-dr.said" (list . "etcd.endpoints"))) }}
-- {{ $place }}.etcd.endpoints is required; specify the client URLs of the members, such as ["https://10.0.0.1:2379"]
+{{- $isInPods := eq (include "etcd-dr.valueAt" (list . "control_plane.platform")) "pods" }}
+{{- if and (kindIs "map" .etcd) (not $isInPods) (not (include "etcd-dr.valueAt" (list . "etcd.endpoints"))) }}
+- {{ $field }}.etcd.endpoints is required; specify the client URLs of the members, such as ["https://10.0.0.1:2379"]
 {{ end }}
-{{- if not (or .etcd $watched (kindIs "map" .talos) $isInPods) }}
-- {{ $place }} does not specify how to connect to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
+{{- if not (or .etcd $externalStore (kindIs "map" .talos) $isInPods) }}
+- {{ $field }} does not specify how to connect to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
 {{ end }}
 {{- end }}
 {{- end }}
 
-{{- define "etcd-dr.mistakesOfEncryption" -}}
+{{- define "etcd-dr.validateEncryption" -}}
 {{- $encryption := default dict .encryption }}
-{{- $takes := false }}
-{{- range .clusters }}{{ if not .watch }}{{ $takes = true }}{{ end }}{{ end }}
-{{- if and $takes (dig "enabled" true $encryption) (not (or $encryption.recipients $encryption.recipients_files)) }}
+{{- $takesSnapshots := false }}
+{{- range .clusters }}{{ if not .watch }}{{ $takesSnapshots = true }}{{ end }}{{ end }}
+{{- if and $takesSnapshots (dig "enabled" true $encryption) (not (or $encryption.recipients $encryption.recipients_files)) }}
 - config.encryption.recipients is required because encryption is enabled; create a key with `age-keygen -o etcd-dr.key`, keep that file outside the cluster, and add its public key as recipients: [age1…]. To store snapshots unencrypted, readable by anyone with access to the store, set config.encryption.enabled: false
 {{ end }}
 {{- end }}

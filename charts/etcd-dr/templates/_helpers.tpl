@@ -1,15 +1,15 @@
 {{- /*
-Puts the defaults back into sections that are null: so YAML reads one whose lines are all comments. Every template begins with
-it.
+Restores the defaults of sections that are null. YAML parses a section as null if all of its lines are commented out.
+Every template must include this first.
 */}}
-{{- define "etcd-dr.complete" -}}
+{{- define "etcd-dr.applyDefaults" -}}
 {{- $values := .Values }}
 {{- range $path, $defaults := (.Files.Get "files/checks.yaml" | fromYaml).sections }}
-{{- $at := $values }}
+{{- $parent := $values }}
 {{- $names := splitList "." $path }}
-{{- range initial $names }}{{ $at = get $at . }}{{ end }}
-{{- if has (kindOf (get $at (last $names))) (list "invalid" "string") }}
-{{- $_ := set $at (last $names) $defaults }}
+{{- range initial $names }}{{ $parent = get $parent . }}{{ end }}
+{{- if has (kindOf (get $parent (last $names))) (list "invalid" "string") }}
+{{- $_ := set $parent (last $names) $defaults }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -28,15 +28,15 @@ it.
 {{- end -}}
 {{- end }}
 
-{{- /* What everything of this release has. */}}
-{{- define "etcd-dr.release" -}}
+{{- /* The labels that identify all objects of this release. */}}
+{{- define "etcd-dr.releaseLabels" -}}
 app.kubernetes.io/name: {{ include "etcd-dr.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
-{{- /* The operator's pods, and not the one of `helm test`. */}}
+{{- /* The labels that select the operator's pods, but not the `helm test` pod. */}}
 {{- define "etcd-dr.selector" -}}
-{{ include "etcd-dr.release" . }}
+{{ include "etcd-dr.releaseLabels" . }}
 app.kubernetes.io/component: operator
 {{- end }}
 
@@ -44,19 +44,22 @@ app.kubernetes.io/component: operator
 {{- include "etcd-dr.labelsWith" (list . dict) }}
 {{- end }}
 
-{{- /* Of something with labels of its own: the chart's context, and those, which go before the others. */}}
+{{- /*
+The standard labels merged with extra labels, which take precedence. The arguments are the chart's context and the extra
+labels.
+*/}}
 {{- define "etcd-dr.labelsWith" -}}
-{{- $ours := include "etcd-dr.ourLabels" (first .) }}
+{{- $defaults := include "etcd-dr.defaultLabels" (first .) }}
 {{- with merge (dict) (last .) (default dict (first .).Values.commonLabels) -}}
-{{- merge . (fromYaml $ours) | toYaml }}
+{{- merge . (fromYaml $defaults) | toYaml }}
 {{- else -}}
-{{- $ours }}
+{{- $defaults }}
 {{- end }}
 {{- end }}
 
-{{- define "etcd-dr.ourLabels" -}}
+{{- define "etcd-dr.defaultLabels" -}}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
-{{ include "etcd-dr.release" . }}
+{{ include "etcd-dr.releaseLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
@@ -72,7 +75,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "etcd-dr.image" -}}
 {{- $repository := .Values.image.repository }}
 {{- $registry := dig "imageRegistry" "" (default dict .Values.global) | default .Values.image.registry }}
-{{- /* A repository that names its registry is there and nowhere else. */}}
+{{- /* Do not add a registry if the repository already includes one. */}}
 {{- if and $registry (not (regexMatch "^([^/]*[.:][^/]*|localhost)/" $repository)) }}
 {{- $repository = printf "%s/%s" (trimSuffix "/" $registry) $repository }}
 {{- end }}
@@ -84,76 +87,84 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end }}
 
-{{- /* Secrets for the registry as a YAML list: each is said by its name, or as Kubernetes has it. */}}
+{{- /* The image pull secrets as a YAML list. Users can specify each Secret as a name or as `{name: NAME}`. */}}
 {{- define "etcd-dr.pullSecrets" -}}
-{{- $found := list }}
+{{- $secrets := list }}
 {{- range concat (dig "imagePullSecrets" list (default dict .Values.global) | default list) .Values.imagePullSecrets }}
-{{- $found = append $found (ternary (dict "name" .) . (kindIs "string" .)) }}
+{{- $secrets = append $secrets (ternary (dict "name" .) . (kindIs "string" .)) }}
 {{- end }}
-{{- with uniq $found }}{{ toYaml . }}{{ end }}
+{{- with uniq $secrets }}{{ toYaml . }}{{ end }}
 {{- end }}
 
-{{- /* `env` and `extraEnv` as a YAML list. Kubernetes takes text alone, where people write numbers, and maps for short. */}}
+{{- /*
+`env` and `extraEnv` as a YAML list. Mappings are converted to lists and values to strings, as Kubernetes requires.
+*/}}
 {{- define "etcd-dr.env" -}}
-{{- $found := list }}
+{{- $variables := list }}
 {{- range list .Values.env .Values.extraEnv }}
-{{- $said := . }}
+{{- $entries := . }}
 {{- if kindIs "map" . }}
-{{- $said = list }}
+{{- $entries = list }}
 {{- range $name, $value := . }}
-{{- $said = append $said (ternary $value (dict "value" $value) (kindIs "map" $value) | merge (dict "name" $name)) }}
+{{- $entries = append $entries (ternary $value (dict "value" $value) (kindIs "map" $value) | merge (dict "name" $name)) }}
 {{- end }}
 {{- end }}
-{{- range $said }}
+{{- range $entries }}
 {{- $isText := or (kindIs "string" .value) (kindIs "invalid" .value) }}
-{{- $found = append $found (ternary . (merge (dict "value" (toJson .value)) .) $isText) }}
+{{- $variables = append $variables (ternary . (merge (dict "value" (toJson .value)) .) $isText) }}
 {{- end }}
 {{- end }}
-{{- with $found }}{{ toYaml . }}{{ end }}
+{{- with $variables }}{{ toYaml . }}{{ end }}
 {{- end }}
 
-{{- /* The Secret that a section names; other charts say existingSecret. */}}
+{{- /* The Secret name from a section of the values. `existingSecret` is an alias that is common in other charts. */}}
 {{- define "etcd-dr.secret" -}}
 {{- .secretName | default .existingSecret | default "" }}
 {{- end }}
 
-{{- /* The Secret with the key that signs; empty: nothing is signed. */}}
+{{- /* The name of the Secret with the signing key, or an empty string if signing is disabled. */}}
 {{- define "etcd-dr.signingSecret" -}}
-{{- $own := include "etcd-dr.secret" .Values.signing }}
-{{- if $own }}{{ $own }}{{ else if .Values.signing.create -}}
+{{- $existing := include "etcd-dr.secret" .Values.signing }}
+{{- if $existing }}{{ $existing }}{{ else if .Values.signing.create -}}
 {{ include "etcd-dr.fullname" . | trunc 55 | trimSuffix "-" }}-signing
 {{- end }}
 {{- end }}
 
-{{- /* "true" where `lookup` finds what is there; else empty. The second is for a namespace that is made with the release. */}}
-{{- define "etcd-dr.seesCluster" -}}
+{{- /*
+Returns "true" if `lookup` can read from a cluster. The second lookup is needed if the release's namespace does not
+exist yet.
+*/}}
+{{- define "etcd-dr.hasClusterAccess" -}}
 {{- if or (lookup "v1" "ServiceAccount" .Release.Namespace "default") (lookup "v1" "Namespace" "" "kube-system") }}true{{ end }}
 {{- end }}
 
-{{- /* Settings of a person over ours, which are text: what is null there is left out. */}}
-{{- define "etcd-dr.over" -}}
-{{- $ours := last . }}
+{{- /*
+Merges the user's settings into the defaults. A null setting removes the key. The arguments are the user's mapping and
+the defaults as YAML text.
+*/}}
+{{- define "etcd-dr.mergeWithDefaults" -}}
+{{- $defaults := last . }}
 {{- with first . -}}
-{{- $merged := merge (deepCopy .) (fromYaml $ours) }}
+{{- $merged := merge (deepCopy .) (fromYaml $defaults) }}
 {{- range $key, $value := . }}{{ if kindIs "invalid" $value }}{{ $_ := unset $merged $key }}{{ end }}{{ end }}
 {{- toYaml $merged }}
 {{- else -}}
-{{- $ours }}
+{{- $defaults }}
 {{- end }}
 {{- end }}
 
 {{- /*
-The configuration with the paths that the chart mounts by itself, as text. They are filled in where nothing in the values
-names their directory: whoever does has other files there.
+The configuration as YAML text, with default paths for the files that the chart mounts. If the values already mention a
+mount directory, its defaults are not added, because the user may have different file names.
 */}}
 {{- define "etcd-dr.config" -}}
 {{- $config := deepCopy .Values.config }}
 {{- range $key := list "clusters" "stores" "notifications" }}
 {{- if kindIs "map" (get $config $key) }}{{ $_ := set $config $key (list (get $config $key)) }}{{ end }}
 {{- end }}
-{{- $said := toJson .Values }}
+{{- $valuesJson := toJson .Values }}
 {{- $certificates := .Values.etcdCertificates }}
-{{- if not (or (contains "/etc/etcd-dr/pki" $said) (and (empty (include "etcd-dr.secret" $certificates)) (empty $certificates.hostPath))) }}
+{{- if not (or (contains "/etc/etcd-dr/pki" $valuesJson) (and (empty (include "etcd-dr.secret" $certificates)) (empty $certificates.hostPath))) }}
 {{- $name := ternary "tls" "healthcheck-client" (empty $certificates.hostPath) }}
 {{- range $config.clusters }}
 {{- with .etcd }}
@@ -165,8 +176,8 @@ names their directory: whoever does has other files there.
 {{- end }}
 {{- end }}
 {{- end }}
-{{- $isSaidElsewhere := regexMatch " AWS_(ACCESS_KEY_ID|PROFILE|CONFIG_FILE|SHARED_CREDENTIALS_FILE|WEB_IDENTITY_TOKEN_FILE) " (include "etcd-dr.variables" .) }}
-{{- if not (or (contains "/etc/etcd-dr/store" $said) (empty (include "etcd-dr.secret" .Values.storeCredentials)) $isSaidElsewhere) }}
+{{- $hasCredentialsInEnv := regexMatch " AWS_(ACCESS_KEY_ID|PROFILE|CONFIG_FILE|SHARED_CREDENTIALS_FILE|WEB_IDENTITY_TOKEN_FILE) " (include "etcd-dr.envNames" .) }}
+{{- if not (or (contains "/etc/etcd-dr/store" $valuesJson) (empty (include "etcd-dr.secret" .Values.storeCredentials)) $hasCredentialsInEnv) }}
 {{- range $config.stores }}
 {{- with .s3 }}
 {{- if not (or .credentials_file .access_key_file .secret_key_file .profile) }}
@@ -177,20 +188,20 @@ names their directory: whoever does has other files there.
 {{- end }}
 {{- end }}
 {{- with $config.page }}
-{{- if and .enabled (include "etcd-dr.secret" $.Values.page) (not (or .token_file .proxy (contains "/etc/etcd-dr/page" $said))) }}
+{{- if and .enabled (include "etcd-dr.secret" $.Values.page) (not (or .token_file .proxy (contains "/etc/etcd-dr/page" $valuesJson))) }}
 {{- $_ := set . "token_file" "/etc/etcd-dr/page/token" }}
 {{- end }}
 {{- end }}
-{{- if and (include "etcd-dr.signingSecret" .) (not (contains "/etc/etcd-dr/signing" $said)) }}
+{{- if and (include "etcd-dr.signingSecret" .) (not (contains "/etc/etcd-dr/signing" $valuesJson)) }}
 {{- $trust := default dict $config.trust }}
 {{- if not $trust.signing_key }}{{ $_ := set $config "trust" (set $trust "signing_key" "/etc/etcd-dr/signing/signing.key") }}{{ end }}
 {{- end }}
 {{- range $config.clusters }}
-{{- if include "etcd-dr.said" (list . "control_plane.pods.statefulset") }}
+{{- if include "etcd-dr.valueAt" (list . "control_plane.pods.statefulset") }}
 {{- $_ := set .control_plane.pods "image" (.control_plane.pods.image | default (include "etcd-dr.image" $)) }}
 {{- end }}
 {{- end }}
-{{- if and .Values.recovery.enabled .Values.recovery.identitySecretName (not (contains "/etc/etcd-dr/identity" $said)) }}
+{{- if and .Values.recovery.enabled .Values.recovery.identitySecretName (not (contains "/etc/etcd-dr/identity" $valuesJson)) }}
 {{- $encryption := default dict $config.encryption }}
 {{- $files := default list $encryption.identity_files }}
 {{- $files = append (ternary (list $files) $files (kindIs "string" $files)) "/etc/etcd-dr/identity/identity.txt" }}
@@ -199,20 +210,23 @@ names their directory: whoever does has other files there.
 {{- toYaml $config }}
 {{- end }}
 
-{{- /* The StatefulSets that the pod's own account reaches, as a YAML list of NAMESPACE/NAME; empty: there is none. */}}
+{{- /*
+The StatefulSets that the operator accesses with its service account, as a YAML list of NAMESPACE/NAME, or an empty
+string if there are no such StatefulSets.
+*/}}
 {{- define "etcd-dr.statefulSets" -}}
-{{- $found := list }}
+{{- $statefulSets := list }}
 {{- range (include "etcd-dr.config" . | fromYaml).clusters }}
-{{- $set := include "etcd-dr.said" (list . "control_plane.pods.statefulset") }}
+{{- $set := include "etcd-dr.valueAt" (list . "control_plane.pods.statefulset") }}
 {{- if and $set (eq .control_plane.platform "pods") (not .control_plane.pods.kubeconfig) }}
-{{- $found = append $found (ternary $set (printf "%s/%s" $.Release.Namespace $set) (contains "/" $set)) }}
+{{- $statefulSets = append $statefulSets (ternary $set (printf "%s/%s" $.Release.Namespace $set) (contains "/" $set)) }}
 {{- end }}
 {{- end }}
-{{- with uniq $found }}{{ toYaml . }}{{ end }}
+{{- with uniq $statefulSets }}{{ toYaml . }}{{ end }}
 {{- end }}
 
-{{- /* "true" where the volume of recoveries can be had by one pod only; else empty. */}}
-{{- define "etcd-dr.recoversAlone" -}}
+{{- /* Returns "true" if only one pod at a time can mount the recovery volume. */}}
+{{- define "etcd-dr.hasExclusiveRecoveryVolume" -}}
 {{- if and .Values.recovery.enabled (ne .Values.recovery.volume.accessMode "ReadWriteMany") -}}true{{- end -}}
 {{- end }}
 
@@ -220,16 +234,18 @@ names their directory: whoever does has other files there.
 {{- .Values.recovery.volume.existingClaim | default (printf "%s-recovery" (include "etcd-dr.fullname" .)) }}
 {{- end }}
 
-{{- /* "true" where the operator speaks with the Kubernetes API, and so needs a token; else empty. */}}
-{{- define "etcd-dr.api" -}}
+{{- /* Returns "true" if the operator uses the Kubernetes API and therefore needs a token. */}}
+{{- define "etcd-dr.usesKubernetesApi" -}}
 {{- if and (hasKey .Values.config "kubernetes") (not (kindIs "invalid" .Values.config.kubernetes)) -}}true{{- end -}}
 {{- end }}
 
 {{- /*
-Whose a definition is that the cluster has already: `release NAME in NAMESPACE`, or of no release; empty: it is ours, or there is
-none. Definitions belong to the whole cluster and are kept, and helm refuses to install what another release has made.
+The owner of an existing CRD: `release NAME in NAMESPACE` or `no release`. Returns an empty string if the CRD does not
+exist or belongs to this release.
+
+CRDs are cluster-wide and survive an uninstall, and Helm fails to install an object that another release owns.
 */}}
-{{- define "etcd-dr.ownerOfDefinition" -}}
+{{- define "etcd-dr.crdOwner" -}}
 {{- $release := (first .).Release }}
 {{- with lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" (last .) }}
 {{- $owner := default dict .metadata.annotations }}
@@ -243,33 +259,33 @@ release {{ $name }} in {{ $namespace }}
 {{- end }}
 {{- end }}
 
-{{- /* "true" where leases share the clusters out among replicas; else empty. */}}
-{{- define "etcd-dr.leases" -}}
-{{- if include "etcd-dr.api" . -}}
+{{- /* Returns "true" if the replicas use leases to divide the clusters among themselves. */}}
+{{- define "etcd-dr.usesLeases" -}}
+{{- if include "etcd-dr.usesKubernetesApi" . -}}
 {{- if dig "leases" "enabled" true .Values.config.kubernetes -}}true{{- end -}}
 {{- end -}}
 {{- end }}
 
 {{- define "etcd-dr.replicas" -}}
 {{- if kindIs "string" .Values.replicas -}}
-{{- ternary 2 1 (and (not (empty (include "etcd-dr.leases" .))) (empty (include "etcd-dr.recoversAlone" .))) -}}
+{{- ternary 2 1 (and (not (empty (include "etcd-dr.usesLeases" .))) (empty (include "etcd-dr.hasExclusiveRecoveryVolume" .))) -}}
 {{- else -}}
-{{- $asked := int .Values.replicas -}}
-{{- if and (gt $asked 1) (not (include "etcd-dr.leases" .)) -}}
-{{- fail (printf "replicas: %d requires leases, or every replica would take every snapshot; set `config.kubernetes: {}` to enable leases, or set `replicas: 1`" $asked) -}}
+{{- $requested := int .Values.replicas -}}
+{{- if and (gt $requested 1) (not (include "etcd-dr.usesLeases" .)) -}}
+{{- fail (printf "replicas: %d requires leases, or every replica would take every snapshot; set `config.kubernetes: {}` to enable leases, or set `replicas: 1`" $requested) -}}
 {{- end -}}
-{{- if and (gt $asked 1) (include "etcd-dr.recoversAlone" .) -}}
-{{- fail (printf "replicas: %d requires a shared recovery volume; set `recovery.volume.accessMode: ReadWriteMany` with a storage class that supports it, or set `replicas: 1`" $asked) -}}
+{{- if and (gt $requested 1) (include "etcd-dr.hasExclusiveRecoveryVolume" .) -}}
+{{- fail (printf "replicas: %d requires a shared recovery volume; set `recovery.volume.accessMode: ReadWriteMany` with a storage class that supports it, or set `replicas: 1`" $requested) -}}
 {{- end -}}
-{{- $asked -}}
+{{- $requested -}}
 {{- end -}}
 {{- end }}
 
-{{- /* What a pod has that a second one on its node, or in the cluster, cannot have at the same time; else empty. */}}
-{{- define "etcd-dr.heldByOnePod" -}}
+{{- /* A description of a resource that two pods cannot share, or an empty string if the pod uses no such resource. */}}
+{{- define "etcd-dr.exclusiveResource" -}}
 {{- if .Values.hostNetwork -}}
 the node's ports
-{{- else if include "etcd-dr.recoversAlone" . -}}
+{{- else if include "etcd-dr.hasExclusiveRecoveryVolume" . -}}
 the recovery volume
 {{- else -}}
 {{- $claims := list -}}
@@ -278,46 +294,48 @@ the recovery volume
 {{- end -}}
 {{- end }}
 
-{{- /* "true" where the status page can be reached from outside the pod, because it asks who comes; else empty. */}}
-{{- define "etcd-dr.page" -}}
+{{- /* Returns "true" if the status page has authentication and is therefore exposed outside the pod. */}}
+{{- define "etcd-dr.exposesPage" -}}
 {{- $page := default dict (include "etcd-dr.config" . | fromYaml).page -}}
 {{- if and $page.enabled (or $page.token_file $page.proxy) -}}true{{- end -}}
 {{- end }}
 
-{{- /* The name of the ServiceAccount of talos.dev, and of the Secret that Talos makes from it. */}}
+{{- /* The name of the talos.dev ServiceAccount, and of the Secret that Talos creates for it. */}}
 {{- define "etcd-dr.talosName" -}}
 {{- printf "%s-talos" (include "etcd-dr.fullname" . | trunc 57 | trimSuffix "-") -}}
 {{- end }}
 
-{{- /* Of a pod and of its container, wherever one of ours runs. */}}
+{{- /* The security context of all containers in this chart. */}}
 {{- define "etcd-dr.containerSecurity" -}}
-{{- include "etcd-dr.over" (list .Values.securityContext (include "etcd-dr.ourContainerSecurity" .)) }}
+{{- include "etcd-dr.mergeWithDefaults" (list .Values.securityContext (include "etcd-dr.defaultContainerSecurity" .)) }}
 {{- end }}
 
-{{- define "etcd-dr.ourContainerSecurity" -}}
+{{- define "etcd-dr.defaultContainerSecurity" -}}
 allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true
 capabilities: {drop: [ALL]}
 {{- end }}
 
 {{- /*
-Of the container, wherever one of ours runs. A limit of ephemeral storage counts every emptyDir on the disk: `auto` is their sum and room for
-logs, and none where one of extraVolumes has no size.
+The resources of all containers in this chart.
+
+The ephemeral storage limit includes every disk-backed emptyDir, so `auto` is the sum of their sizes plus space for
+logs. If an emptyDir has no size limit, no limit is set.
 */}}
 {{- define "etcd-dr.resources" -}}
 {{- $resources := default dict .Values.resources | deepCopy }}
 {{- if eq (dig "limits" "ephemeral-storage" "" $resources | toString) "auto" }}
-{{- $total := 1088 }}
+{{- $totalMi := 1088 }}
 {{- $isKnown := true }}
 {{- range prepend .Values.extraVolumes (dict "emptyDir" .Values.scratch) }}
 {{- if and (hasKey . "emptyDir") (ne (dig "medium" "" (default dict .emptyDir)) "Memory") }}
 {{- $bytes := include "etcd-dr.bytes" (dig "sizeLimit" "" (default dict .emptyDir)) | int64 }}
 {{- $isKnown = and $isKnown (gt $bytes 0) }}
-{{- $total = add $total (div $bytes 1048576) }}
+{{- $totalMi = add $totalMi (div $bytes 1048576) }}
 {{- end }}
 {{- end }}
 {{- if $isKnown }}
-{{- $_ := set $resources.limits "ephemeral-storage" (printf "%dMi" $total) }}
+{{- $_ := set $resources.limits "ephemeral-storage" (printf "%dMi" $totalMi) }}
 {{- else }}
 {{- $_ := unset $resources.limits "ephemeral-storage" }}
 {{- end }}
@@ -326,10 +344,10 @@ logs, and none where one of extraVolumes has no size.
 {{- end }}
 
 {{- define "etcd-dr.podSecurity" -}}
-{{- include "etcd-dr.over" (list .Values.podSecurityContext (include "etcd-dr.ourPodSecurity" .)) }}
+{{- include "etcd-dr.mergeWithDefaults" (list .Values.podSecurityContext (include "etcd-dr.defaultPodSecurity" .)) }}
 {{- end }}
 
-{{- define "etcd-dr.ourPodSecurity" -}}
+{{- define "etcd-dr.defaultPodSecurity" -}}
 runAsNonRoot: true
 {{- if .Values.fixedUser }}
 runAsUser: 65532
@@ -340,9 +358,10 @@ seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
 {{- /*
-"true" unless the target cluster is known to lack the Prometheus operator's API; else empty.
-Helm lists kinds such as apps/v1/Deployment only if it discovered them in a cluster, or if a tool such as Argo CD passed that
-cluster's list. Unlike `lookup`, this needs no permissions.
+Returns "true" unless the target cluster is known not to have the Prometheus operator's API.
+
+Helm lists kinds such as apps/v1/Deployment only if it discovered them in a cluster, or if a tool such as Argo CD passed
+that cluster's list. Unlike `lookup`, this needs no permissions.
 */}}
 {{- define "etcd-dr.rendersMonitoring" -}}
 {{- $apis := .Capabilities.APIVersions }}

@@ -15,11 +15,11 @@
 {{- if regexMatch "^[A-Za-z0-9:/._%-]+$" $url }}{{ $url }}{{ else }}{{ replace "'" "'\\''" $url | squote }}{{ end }}
 {{- end }}
 
-{{- /* Where the restore commands for a list of clusters are run. */}}
+{{- /* A description of the machine on which to run the restore commands for a list of clusters. */}}
 {{- define "etcd-dr.restoreLocation" -}}
 {{- $usesSsh := false }}
 {{- range . }}
-{{- if not (or (hasKey . "talos") (include "etcd-dr.said" (list . "control_plane.pods.statefulset"))) }}{{ $usesSsh = true }}{{ end }}
+{{- if not (or (hasKey . "talos") (include "etcd-dr.valueAt" (list . "control_plane.pods.statefulset"))) }}{{ $usesSsh = true }}{{ end }}
 {{- end }}
 {{- if $usesSsh -}}
 on a control-plane node, or on a machine with ssh access to the nodes (omit sudo -E there)
@@ -32,7 +32,7 @@ on any machine that can reach the cluster
 {{- define "etcd-dr.restoreCommand" -}}
 {{- $config := first . }}
 {{- $cluster := last . }}
-{{- $statefulSet := include "etcd-dr.said" (list $cluster "control_plane.pods.statefulset") }}
+{{- $statefulSet := include "etcd-dr.valueAt" (list $cluster "control_plane.pods.statefulset") }}
 {{- $words := list "etcd-dr restore" }}
 {{- range $config.stores }}
 {{- if eq .name (default "" $cluster.store) }}

@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if .Values.grafana.dashboards.enabled }}
 {{- with .Values.grafana.dashboards }}
 {{- range $path, $content := $.Files.Glob "files/dashboards/*.json" }}

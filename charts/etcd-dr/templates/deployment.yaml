@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- $certificates := include "etcd-dr.secret" .Values.etcdCertificates }}
 {{- if and $certificates .Values.etcdCertificates.hostPath }}
 {{- fail "etcdCertificates: specify either secretName or hostPath, not both" }}
@@ -17,10 +17,10 @@ spec:
   replicas: {{ $replicas }}
   {{- if .Values.strategy }}
   strategy: {{- toYaml .Values.strategy | nindent 4 }}
-  {{- else if and (eq $replicas 1) (include "etcd-dr.heldByOnePod" .) }}
-  # The old and new pods cannot run at the same time, because they cannot share {{ include "etcd-dr.heldByOnePod" . }}.
+  {{- else if and (eq $replicas 1) (include "etcd-dr.exclusiveResource" .) }}
+  # The old and new pods cannot run at the same time, because they cannot share {{ include "etcd-dr.exclusiveResource" . }}.
   strategy: {type: Recreate}
-  {{- else if and (gt $replicas 1) (or (include "etcd-dr.heldByOnePod" .) $needsOwnNode) }}
+  {{- else if and (gt $replicas 1) (or (include "etcd-dr.exclusiveResource" .) $needsOwnNode) }}
   # There may be no node for an extra pod. While one replica is replaced, another keeps running.
   strategy:
     type: RollingUpdate
@@ -45,7 +45,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ include "etcd-dr.serviceAccountName" . }}
-      {{- if include "etcd-dr.api" . }}
+      {{- if include "etcd-dr.usesKubernetesApi" . }}
       # Required for requests, records, events and leases in one namespace. See the permissions in rbac.yaml.
       automountServiceAccountToken: true
       {{- else if include "etcd-dr.statefulSets" . }}
@@ -68,7 +68,7 @@ spec:
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- if .Values.etcdCertificates.hostPath }}
       # Only root can read kubeadm's keys (mode 0600), so the pod runs as root with all capabilities dropped.
-      securityContext: {{- include "etcd-dr.over" (list .Values.podSecurityContext "runAsUser: 0\nseccompProfile: {type: RuntimeDefault}") | nindent 8 }}
+      securityContext: {{- include "etcd-dr.mergeWithDefaults" (list .Values.podSecurityContext "runAsUser: 0\nseccompProfile: {type: RuntimeDefault}") | nindent 8 }}
       {{- else }}
       securityContext: {{- include "etcd-dr.podSecurity" . | nindent 8 }}
       {{- end }}
@@ -89,7 +89,7 @@ spec:
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
               value: {{ include "etcd-dr.podTemplateDigest" . | quote }}
-            {{- if include "etcd-dr.page" . }}
+            {{- if include "etcd-dr.exposesPage" . }}
             - name: ETCD_DR_PAGE__LISTEN
               value: "[::]:9380"
             {{- end }}
@@ -100,12 +100,12 @@ spec:
               value: /var/lib/etcd-dr/recovery
             {{- end }}
             {{- $leases := include "etcd-dr.fullname" . | trunc 53 | trimSuffix "-" }}
-            {{- if and (include "etcd-dr.leases" .) (ne $leases "etcd-dr") (not (dig "leases" "name" "" .Values.config.kubernetes)) }}
+            {{- if and (include "etcd-dr.usesLeases" .) (ne $leases "etcd-dr") (not (dig "leases" "name" "" .Values.config.kubernetes)) }}
             # Separate leases keep releases in one namespace from competing for clusters that have the same name.
             - name: ETCD_DR_KUBERNETES__LEASES__NAME
               value: {{ $leases }}
             {{- end }}
-            {{- if and $signing .Values.signing.nodes (not (contains " NODE_NAME " (include "etcd-dr.variables" .))) }}
+            {{- if and $signing .Values.signing.nodes (not (contains " NODE_NAME " (include "etcd-dr.envNames" .))) }}
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
@@ -117,7 +117,7 @@ spec:
           {{- end }}
           ports:
             - {name: metrics, containerPort: 9379}
-            {{- if include "etcd-dr.page" . }}
+            {{- if include "etcd-dr.exposesPage" . }}
             - {name: page, containerPort: 9380}
             {{- end }}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -155,7 +155,7 @@ spec:
             - {name: store-credentials, mountPath: /etc/etcd-dr/store, readOnly: true}
             {{- end }}
             {{- if $signing }}
-            {{- /* With a key for each node, the pod sees that of its own. */}}
+            {{- /* If each node has its own key, mount only the key of the pod's node. */}}
             - {name: signing, mountPath: /etc/etcd-dr/signing, readOnly: true{{ if .Values.signing.nodes }}, subPathExpr: $(NODE_NAME){{ end }}}
             {{- end }}
             {{- if include "etcd-dr.secret" .Values.page }}

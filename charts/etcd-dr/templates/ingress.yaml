@@ -1,6 +1,6 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if .Values.page.ingress.enabled }}
-{{- if not (include "etcd-dr.page" .) }}
+{{- if not (include "etcd-dr.exposesPage" .) }}
 {{- fail "page.ingress requires a status page with authentication; set config.page.enabled, and either config.page.token_file or config.page.proxy" }}
 {{- end }}
 {{- with .Values.page.ingress }}

@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -23,10 +23,10 @@ spec:
         # Allow the `helm test` pod.
         - podSelector:
             matchLabels:
-              {{- include "etcd-dr.release" $ | nindent 14 }}
+              {{- include "etcd-dr.releaseLabels" $ | nindent 14 }}
               app.kubernetes.io/component: test
       {{- end }}
-    {{- if include "etcd-dr.page" . }}
+    {{- if include "etcd-dr.exposesPage" . }}
     - ports:
         - {port: page, protocol: TCP}
       {{- with .Values.networkPolicy.pageFrom }}
@@ -49,7 +49,7 @@ metadata:
 spec:
   podSelector:
     matchLabels:
-      {{- include "etcd-dr.release" . | nindent 6 }}
+      {{- include "etcd-dr.releaseLabels" . | nindent 6 }}
       app.kubernetes.io/component: test
   policyTypes: [Egress]
   egress:

@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if and .Values.podDisruptionBudget.enabled (gt (include "etcd-dr.replicas" . | int) 1) }}
 # Keeps a replica running while a node is drained. A single replica gets no budget, which would only block the drain.
 apiVersion: policy/v1

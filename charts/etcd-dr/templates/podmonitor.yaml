@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if and .Values.metrics.podMonitor.enabled (include "etcd-dr.rendersMonitoring" .) }}
 {{- if .Values.metrics.serviceMonitor.enabled }}
 {{- fail "metrics: enable serviceMonitor or podMonitor, not both, because every sample would be stored twice" }}

@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if hasKey .Values.config "kubernetes" }}
 {{- $kubernetes := .Values.config.kubernetes | default dict }}
 {{- $namespace := $kubernetes.namespace | default .Release.Namespace }}

@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if and .Values.recovery.enabled (not .Values.recovery.volume.existingClaim) }}
 {{- with .Values.recovery.volume }}
 apiVersion: v1

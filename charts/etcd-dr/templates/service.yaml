@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -19,7 +19,7 @@ spec:
     - name: metrics
       port: {{ .Values.service.port }}
       targetPort: metrics
-    {{- if include "etcd-dr.page" . }}
+    {{- if include "etcd-dr.exposesPage" . }}
     - name: page
       port: {{ .Values.page.port }}
       targetPort: page

@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if and .Values.metrics.serviceMonitor.enabled (include "etcd-dr.rendersMonitoring" .) }}
 {{- with .Values.metrics.serviceMonitor }}
 apiVersion: monitoring.coreos.com/v1

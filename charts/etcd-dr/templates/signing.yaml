@@ -1,9 +1,9 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if and .Values.signing.create (not (include "etcd-dr.secret" .Values.signing)) }}
 {{- $name := include "etcd-dr.signingSecret" . }}
-{{- /* What is there stays: a key that changes by itself makes strangers of all older snapshots. */}}
-{{- $there := lookup "v1" "Secret" .Release.Namespace $name }}
-{{- $keys := deepCopy (default dict $there.data) }}
+{{- /* Keep existing keys. Regenerating a key would make all earlier snapshots untrusted. */}}
+{{- $existing := lookup "v1" "Secret" .Release.Namespace $name }}
+{{- $keys := deepCopy (default dict $existing.data) }}
 {{- range default (list "signing.key") .Values.signing.nodes }}
 {{- if not (hasKey $keys .) }}{{ $_ := set $keys . (genPrivateKey "ed25519" | b64enc) }}{{ end }}
 {{- end }}

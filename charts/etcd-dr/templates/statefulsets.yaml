@@ -1,6 +1,8 @@
 {{- /*
-Rights for each etcd in pods. Reading is part of the operator's everyday account. What a recovery needs is a Role of its own,
-because whoever makes pods in a namespace reads all Secrets and claims there; it is whole, without the one that reads.
+RBAC for etcd clusters that run as StatefulSets. The operator always has read access.
+
+Recovery permissions are in a separate Role, because anyone who can create pods in a namespace can read all of its
+Secrets and PVCs. That Role includes the read permissions, so it also works on its own.
 */}}
 {{- define "etcd-dr.role" -}}
 {{- $kind := ternary "Role" "ClusterRole" (hasKey . "namespace") }}
@@ -30,14 +32,14 @@ subjects:
 {{- end }}
 {{- end }}
 
-{{- /* Takes the values, and a set as NAMESPACE/NAME. */}}
-{{- define "etcd-dr.readingRules" -}}
+{{- /* The rules for reading a StatefulSet. The arguments are the values and the StatefulSet as NAMESPACE/NAME. */}}
+{{- define "etcd-dr.readRules" -}}
 {{- $set := last . -}}
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ base $set | quote }}], verbs: [get]}
 - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [get, list]}
-{{- range $kind, $said := pick (first .).statefulSets "secrets" "configMaps" }}
+{{- range $kind, $references := pick (first .).statefulSets "secrets" "configMaps" }}
 {{- $names := list }}
-{{- range $said }}{{ if has (dir .) (list "." (dir $set)) }}{{ $names = append $names (base .) }}{{ end }}{{ end }}
+{{- range $references }}{{ if has (dir .) (list "." (dir $set)) }}{{ $names = append $names (base .) }}{{ end }}{{ end }}
 {{- with $names }}
 - {apiGroups: [""], resources: [{{ lower $kind }}], resourceNames: {{ uniq . | toJson }}, verbs: [get]}
 {{- end }}
@@ -45,7 +47,7 @@ subjects:
 {{- end }}
 
 {{- define "etcd-dr.recoveryRules" -}}
-{{ include "etcd-dr.readingRules" . }}
+{{ include "etcd-dr.readRules" . }}
 # Add and remove the scheduling gate in the pod template and in individual pods.
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ last . | base | quote }}], verbs: [patch]}
 # Stop and start members, and run utility pods that mount their PVCs.
@@ -64,15 +66,15 @@ subjects:
 - {apiGroups: [druid.gardener.cloud], resources: [etcds], verbs: [get]}
 {{- end }}
 
-{{- include "etcd-dr.complete" . }}
-{{- $sets := include "etcd-dr.statefulSets" . | fromYamlArray }}
+{{- include "etcd-dr.applyDefaults" . }}
+{{- $statefulSets := include "etcd-dr.statefulSets" . | fromYamlArray }}
 {{- $recovery := .Values.recovery }}
-{{- if and .Values.rbac.create $sets }}
-{{- range $sets }}
-{{- $of := list $.Values . }}
-{{- include "etcd-dr.role" (dict "root" $ "namespace" (dir .) "name" (printf "read-%s" (base .)) "isBound" true "rules" (include "etcd-dr.readingRules" $of)) }}
+{{- if and .Values.rbac.create $statefulSets }}
+{{- range $statefulSets }}
+{{- $args := list $.Values . }}
+{{- include "etcd-dr.role" (dict "root" $ "namespace" (dir .) "name" (printf "read-%s" (base .)) "isBound" true "rules" (include "etcd-dr.readRules" $args)) }}
 {{- if $recovery.enabled }}
-{{- include "etcd-dr.role" (dict "root" $ "namespace" (dir .) "name" (printf "recover-%s" (base .)) "isBound" (not (empty $recovery.bind)) "rules" (include "etcd-dr.recoveryRules" $of)) }}
+{{- include "etcd-dr.role" (dict "root" $ "namespace" (dir .) "name" (printf "recover-%s" (base .)) "isBound" (not (empty $recovery.bind)) "rules" (include "etcd-dr.recoveryRules" $args)) }}
 {{- end }}
 {{- end }}
 {{- $volumes := "- {apiGroups: [\"\"], resources: [persistentvolumes], verbs: [%s]}" }}

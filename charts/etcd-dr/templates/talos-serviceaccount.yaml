@@ -1,4 +1,4 @@
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 {{- if .Values.talos.serviceAccount }}
 # Talos creates a Secret with the same name. It contains a talosconfig with these roles, which is valid for six hours
 # and renewed automatically. Do not create that Secret yourself, or Talos fails with "Secret already exists and is not

@@ -12,7 +12,7 @@ import pytest
 import zstandard
 
 from tools.bill_of_materials import modules_of, write_bill
-from tools.place import NotServed, run
+from tools.process import NotServed, run
 from tools.release import Release, lay_out, read_release, sign
 
 RELEASE = Release(version="1.2.3", commit="c0ffee", committed_at=1_700_000_000, registry="registry.example/backup")

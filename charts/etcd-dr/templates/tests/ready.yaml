@@ -10,7 +10,7 @@ so the test can recognize the pods of an earlier revision. The digest is empty i
 {{- end -}}
 {{- end }}
 
-{{- include "etcd-dr.complete" . }}
+{{- include "etcd-dr.applyDefaults" . }}
 # `helm test`: the rollout is complete, and the pods behind the Service are ready and can store snapshots.
 apiVersion: v1
 kind: Pod
