@@ -1,18 +1,19 @@
 # syntax=docker/dockerfile:1
-# The image of etcd-dr: the command with its libraries, and etcd's own programs for drills and restores. docs/how-to/build-the-image.md
+# The etcd-dr image, including the etcd binaries for drills and restores. See docs/how-to/build-the-image.md.
 #
 #   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 --sbom=true -t REGISTRY/etcd-dr:0.1.0 .
 #
-# BASE runs Python 3.11 or newer, and is both where the libraries are installed and where they run. RUNTIME, when it is
-# another image, has the same Python at the same path; it needs no shell. Pin all of them by digest (image:tag@sha256:…) and
-# the build is repeatable to the byte: libraries and etcd's sources are checked against sums in any case. A site without
-# internet access gives images of its own, with its mirrors in PIP_INDEX_URL and GOPROXY.
+# BASE must provide Python 3.11 or newer. It is used to install the libraries and, by default, to run them. A different
+# RUNTIME image must have the same Python at the same path, but does not need a shell.
+#
+# For a reproducible build, pin all images by digest (image:tag@sha256:…). The checksums of the libraries and of etcd's
+# sources are always verified. Without internet access, use images that set PIP_INDEX_URL and GOPROXY to your mirrors.
 ARG BASE=docker.io/library/python:3.13-slim-bookworm
 ARG RUNTIME=${BASE}
 ARG GO_IMAGE=docker.io/library/golang:1.26-bookworm
 ARG ETCD_3_4_IMAGE=docker.io/library/debian:bookworm-slim
 
-# etcd 3.5 and newer, from sources whose checksums are in deploy/image/etcd; built here for the machine that will run it.
+# Cross-compile etcd 3.5 and newer from the sources that are pinned in deploy/image/etcd.
 FROM --platform=${BUILDPLATFORM:-linux/amd64} ${GO_IMAGE} AS etcd
 ARG TARGETARCH=amd64
 ARG ETCD_MINORS="3.5 3.6 3.7"
@@ -20,8 +21,8 @@ COPY deploy/image/etcd-programs.sh /src/
 COPY deploy/image/etcd /src/etcd
 RUN GOARCH=${TARGETARCH} sh /src/etcd-programs.sh /opt/etcd ${ETCD_MINORS}
 
-# etcd 3.4 ended upstream and cannot be built from a published Go module, so Debian's build is taken; apt checks its
-# signature. Its etcdctl restores, because etcdutl came with 3.5.
+# etcd 3.4 is end-of-life and cannot be built from a published Go module, so use Debian's signed packages. This version
+# restores with etcdctl, because etcdutl was added in 3.5.
 FROM --platform=${BUILDPLATFORM:-linux/amd64} ${ETCD_3_4_IMAGE} AS etcd-3.4
 ARG TARGETARCH=amd64
 WORKDIR /packages
@@ -33,7 +34,7 @@ RUN dpkg --add-architecture ${TARGETARCH} \
  && cp /unpacked/usr/bin/etcd /unpacked/usr/bin/etcdctl /opt/etcd/etcd-3.4/
 
 FROM ${BASE} AS python
-# strip takes 20 MB of symbols for debuggers out of the libraries; a base without apt may bring it, or keeps them.
+# strip removes 20 MB of debug symbols from the libraries. If it cannot be installed, the symbols remain.
 RUN command -v strip >/dev/null || { apt-get update -q && apt-get install -qy --no-install-recommends binutils; } || true
 COPY pyproject.toml README.md LICENSE /src/
 COPY operator /src/operator
@@ -56,7 +57,7 @@ LABEL org.opencontainers.image.title="etcd-dr" \
 COPY --from=etcd-3.4 /opt/etcd /opt/etcd
 COPY --from=etcd /opt/etcd /opt/etcd
 COPY --from=python /opt/etcd-dr /opt/etcd-dr
-# etcd's programs are found on PATH, the newest first; each run takes the minor version that it needs.
+# The etcd binaries are on PATH, newest first. Each command selects the minor version that it needs.
 ENV PATH=/opt/etcd-dr/bin:/usr/local/bin:/usr/bin:/bin:/opt/etcd/etcd-3.7:/opt/etcd/etcd-3.6:/opt/etcd/etcd-3.5:/opt/etcd/etcd-3.4 \
     HOME=/tmp \
     PYTHONDONTWRITEBYTECODE=1 \

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Resolves the locked versions: sh lock.sh LOCK [--upgrade]. Uses uv from PATH, else one in a scratch environment.
+# Updates the lock files: sh lock.sh LOCK [--upgrade]
+# If uv is not on PATH, it is installed in a temporary environment.
 set -eu
 lock=$1; shift
 scratch=
@@ -11,16 +12,16 @@ if ! uv --version >/dev/null 2>&1; then
   "$scratch/bin/python" -m pip install --quiet uv
   PATH=$scratch/bin:$PATH
 fi
-# --universal: one lock for every platform and for every Python from 3.11. No addresses of indexes enter the files.
+# --universal creates one lock file for all platforms and for Python 3.11 and newer. Index URLs are omitted.
 resolve() { uv pip compile --python-version 3.11 --universal --generate-hashes --no-emit-index-url --no-header --quiet "$@"; }
 resolve pyproject.toml --group test --output-file "$lock" "$@"
-# The image takes the same versions: what runs, and apart from it what builds the wheel.
+# The image uses the same versions as the tests, with separate lock files for runtime and build dependencies.
 image=deploy/image
 resolve pyproject.toml --constraints "$lock" --no-annotate --output-file $image/requirements.lock --upgrade
-# editables is what hatchling asks for where a checkout is installed in place, as `make demo` does.
+# hatchling needs `editables` for the editable install of `make demo`.
 { echo editables; python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"], sep="\n")'; } |
   resolve - --constraints "$lock" --no-annotate --output-file $image/build.lock --upgrade
-# What only the tests of the chart need, outside .venv.
+# Only the chart tests need this package, and it is installed outside .venv.
 resolve - --constraints "$lock" --no-annotate --output-file tools/kubernetes-validate.lock --upgrade <<END
 kubernetes-validate>=1.37
 END

@@ -1,10 +1,10 @@
-# Sourced: sets $python to an interpreter of 3.11 or newer, or says what is missing and ends.
+# Source this file to set $python to Python 3.11 or newer. It exits with an error if no such interpreter is found.
 
-fit() { command -v "$1" >/dev/null 2>&1 && "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; }
+is_supported() { command -v "$1" >/dev/null 2>&1 && "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; }
 
 python=
 for candidate in ${PYTHON:-python3 python3.14 python3.13 python3.12 python3.11}; do
-  if fit "$candidate"; then python=$candidate; break; fi
+  if is_supported "$candidate"; then python=$candidate; break; fi
 done
 if [ -z "$python" ]; then
   echo "make: Python 3.11 or newer is required, but ${PYTHON:-python3} is older or missing." >&2

@@ -1,14 +1,17 @@
 #!/bin/sh
-# Builds or renews a virtual environment from a lock: sh venv.sh DIRECTORY LOCK STAMP [BUILD-LOCK]
-# BUILD-LOCK names the build backend, where LOCK does not.
+# Creates or updates a virtual environment from a lock file: sh venv.sh DIRECTORY LOCK STAMP [BUILD-LOCK]
+# Specify BUILD-LOCK if LOCK does not include the build backend.
 set -eu
-venv=$1 lock=$2 stamp=$3 build_lock=${4:-}
+venv=$1
+lock=$2
+stamp=$3
+build_lock=${4:-}
 . "$(dirname "$0")/python.sh"
 
-# Two makes at once: the second waits, finds the stamp fresh, and is done. (flock is part of util-linux.)
-if [ "${ETCD_DR_VENV_HELD:-}" != 1 ] && command -v flock >/dev/null 2>&1; then
+# Serialize concurrent runs with flock (from util-linux). The second run finds an up-to-date stamp and exits.
+if [ "${ETCD_DR_VENV_LOCKED:-}" != 1 ] && command -v flock >/dev/null 2>&1; then
   mkdir -p "$venv"
-  ETCD_DR_VENV_HELD=1 exec flock "$venv/.lock" sh "$0" "$@"
+  ETCD_DR_VENV_LOCKED=1 exec flock "$venv/.lock" sh "$0" "$@"
 fi
 [ -z "$(find "$stamp" -newer "$lock" -newer pyproject.toml 2>/dev/null)" ] || exit 0
 
@@ -23,7 +26,8 @@ if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
 fi
 total=$(cat "$lock" ${build_lock:+"$build_lock"} | grep -c '^[A-Za-z0-9].*==')
 echo "make: installing $total packages from $lock (about 1 minute on the first run)" >&2
-# What pip says of each package would be a page; the status comes last, because a pipe has that of its end only.
+# Condense pip's output into progress messages. A pipeline returns only the status of its last command, so pip's exit
+# status is passed through the pipe as the final line.
 {
   status=0
   PYTHONUNBUFFERED=1 "$venv/bin/python" -m pip install --disable-pip-version-check --progress-bar off --require-hashes \
@@ -42,5 +46,5 @@ echo "make: installing $total packages from $lock (about 1 minute on the first r
   done
 }
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
-"$venv/bin/python" -m compileall -q -j 0 operator # or every worker of the first test run does it for itself
+"$venv/bin/python" -m compileall -q -j 0 operator # Otherwise, every worker of the first test run compiles it.
 touch "$stamp"

@@ -1,11 +1,11 @@
 #!/bin/sh
-# Builds etcd's programs into DIRECTORY/etcd-<minor>: sh etcd-programs.sh DIRECTORY MINOR...
+# Builds the etcd binaries into DIRECTORY/etcd-<minor>: sh etcd-programs.sh DIRECTORY MINOR...
 #
-# Each minor has a Go module of its own below etcd/, whose go.mod pins the release and whose go.sum the checksum of every
-# source; nothing else is taken. GOARCH builds for another architecture. The same Go makes the same bytes.
+# Each minor version has a Go module under etcd/ that pins the release and the checksums of all sources. Set GOARCH to
+# cross-compile. The build is reproducible with the same Go version.
 #
-# etcd, etcdctl and etcdutl are nearly the same code, so they are one file with three names, of half the size. Each does
-# what its own main function does: etcd's sources are taken as they are, but for the names of those functions.
+# etcd, etcdctl and etcdutl share most of their code, so they are linked into one multi-call binary of half the total
+# size. The only change to etcd's sources is that their main functions are renamed.
 set -eu
 [ $# -ge 2 ] || { echo "usage: sh etcd-programs.sh DIRECTORY MINOR..." >&2; exit 2; }
 mkdir -p "$1"

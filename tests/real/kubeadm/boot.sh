@@ -1,12 +1,15 @@
 #!/bin/sh
-# Becomes a machine's systemd: boot.sh NAME DISK USR, as the first process of its own namespaces (machines.py).
+# Boots a test machine into systemd: boot.sh NAME DISK USR
+# machines.py runs this script as PID 1 of new namespaces.
 #
-#   1. the disk is the machine's root, with the /usr that all machines share, read-only
-#   2. /dev, /run and the control groups are its own
-#   3. kernel settings that belong to the whole computer stay as they are: the kubelet reads the values that it wants
-#   4. its network card is plugged in from outside
+#   1. Mount DISK as the root, with the shared /usr read-only.
+#   2. Create a private /dev, /run and cgroup hierarchy.
+#   3. Fake the global sysctls that the kubelet expects, so that the host's settings do not change.
+#   4. Wait for the host to attach the network interface.
 set -eu
-name=$1 root=$2 usr=$3
+name=$1
+root=$2
+usr=$3
 hostname "$name"
 mount --make-rprivate /
 mount --bind "$root" "$root"
@@ -28,11 +31,11 @@ ln -s pts/ptmx "$root/dev/ptmx"
 ln -s /proc/self/fd "$root/dev/fd"
 for stream in stdin:0 stdout:1 stderr:2; do ln -s "fd/${stream#*:}" "$root/dev/${stream%:*}"; done
 : > "$root/dev/console"
-: > "$root/dev/kmsg" # the kernel's log is not this machine's
+: > "$root/dev/kmsg" # Hide the host's kernel log.
 mount -t tmpfs -o mode=755 run "$root/run"
 mount -t tmpfs -o mode=755 cgroup "$root/sys/fs/cgroup"
-for place in /sys/fs/cgroup/*/; do
-  kind=$(basename "$place")
+for hierarchy in /sys/fs/cgroup/*/; do
+  kind=$(basename "$hierarchy")
   mkdir "$root/sys/fs/cgroup/$kind"
   case $kind in
     unified) mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup/$kind" ;;
@@ -44,11 +47,11 @@ done
 mount --bind "$root/proc/sys" "$root/proc/sys"
 mount --bind "$root/proc/sys/net" "$root/proc/sys/net"
 mkdir "$root/run/sysctl"
-for wanted in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
+for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
   kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
-  file=$root/run/sysctl/$(echo "${wanted%=*}" | tr / .)
-  echo "${wanted#*=}" > "$file"
-  mount --bind "$file" "$root/proc/sys/${wanted%=*}"
+  file=$root/run/sysctl/$(echo "${setting%=*}" | tr / .)
+  echo "${setting#*=}" > "$file"
+  mount --bind "$file" "$root/proc/sys/${setting%=*}"
 done
 mount -o remount,bind,ro "$root/proc/sys"
 

@@ -1,52 +1,53 @@
-// Renews the page: fetches the same address again and puts in what has changed. The server renders, this only moves
-// HTML; without it the page is complete and a meta refresh renews it.
+// Keeps the status page up to date by fetching it again and replacing the sections that changed. The server renders all
+// HTML. Without JavaScript, the page still works and reloads with a meta refresh.
 "use strict";
 (() => {
-  const EVERY_MS = 5000;
+  const REFRESH_INTERVAL_MS = 5000;
   const live = document.getElementById("live");
   const liveState = document.getElementById("live-state");
   const liveTime = document.getElementById("live-time");
-  const lost = document.getElementById("lost");
-  const said = document.getElementById("said");
-  const sources = new Map(); // what the server sent last, by id: what is shown has our buttons in it
-  let skew = 0; // the server's clock ahead of this one, in ms: ages are the server's
+  const connectionWarning = document.getElementById("lost");
+  const announcer = document.getElementById("said");
+  const serverHtml = new Map(); // The last HTML received for each section ID, without the copy buttons.
+  let skewMs = 0; // How far the server's clock is ahead of the browser's. Ages use the server's clock.
   let failures = 0;
   let timer = 0;
-  let asked = 0; // answers may overtake one another, and what is known is not to be undone by an older one
-  let taken = 0;
+  let lastRequestId = 0; // Requests are numbered, so that a delayed response cannot overwrite a newer response.
+  let lastAppliedId = 0;
 
-  const ageText = (seconds) => {
+  const formatAge = (seconds) => {
     const future = seconds < -1;
     const s = Math.abs(seconds);
-    const found = [["d", 86400], ["h", 3600], ["m", 60]].find(([, size]) => s >= 2 * size);
-    const text = found ? Math.floor(s / found[1]) + found[0] : Math.floor(s) + "s";
-    return future ? "in " + text : (seconds < 0 ? "0s" : text) + " ago";
+    const unit = [["d", 86400], ["h", 3600], ["m", 60]].find(([, size]) => s >= 2 * size);
+    const text = unit ? Math.floor(s / unit[1]) + unit[0] : Math.floor(s) + "s";
+    if (future) return "in " + text;
+    return (seconds < 0 ? "0s" : text) + " ago";
   };
 
-  const tick = () => {
-    const now = Date.now() + skew;
+  const updateAges = () => {
+    const now = Date.now() + skewMs;
     for (const time of document.querySelectorAll("time.age")) {
-      const text = ageText((now - Date.parse(time.dateTime)) / 1000);
+      const text = formatAge((now - Date.parse(time.dateTime)) / 1000);
       if (time.textContent !== text) time.textContent = text;
     }
     if (failures > 1) {
-      lost.textContent = "Connection lost. This page was last updated at " + liveTime.textContent + ", " +
-        ageText((now - Date.parse(liveTime.dateTime)) / 1000) + ". The current state may be different.";
+      connectionWarning.textContent = "Connection lost. This page was last updated at " + liveTime.textContent + ", " +
+        formatAge((now - Date.parse(liveTime.dateTime)) / 1000) + ". The current state may be different.";
     }
   };
 
-  const copied = async (code, button) => {
+  const copyCommand = async (code, button) => {
     try {
       await navigator.clipboard.writeText(code.textContent);
       button.textContent = "copied";
     } catch {
-      getSelection().selectAllChildren(code); // no clipboard without TLS: then it is selected, one key from copied
+      getSelection().selectAllChildren(code); // The clipboard API requires TLS, so select the text instead.
       button.textContent = "selected";
     }
     setTimeout(() => { button.textContent = "copy"; }, 2000);
   };
 
-  const furnish = (root) => {
+  const addCopyButtons = (root) => {
     root.querySelectorAll("code.command").forEach((code, number) => {
       const button = document.createElement("button");
       button.type = "button";
@@ -54,7 +55,7 @@
       button.id = root.id + "-copy-" + number;
       button.textContent = "copy";
       button.setAttribute("aria-label", "Copy " + code.textContent);
-      button.addEventListener("click", () => copied(code, button));
+      button.addEventListener("click", () => copyCommand(code, button));
       code.after(button);
     });
   };
@@ -64,62 +65,64 @@
     return selection !== null && !selection.isCollapsed && selection.containsNode(section, true);
   };
 
-  const take = (fresh) => {
-    for (const theirs of fresh.querySelectorAll("[data-live]")) {
-      const ours = document.getElementById(theirs.id);
-      const source = theirs.outerHTML;
-      if (ours === null || sources.get(theirs.id) === source || isBeingSelected(ours)) continue;
-      if (theirs.dataset.say && theirs.dataset.say !== ours.dataset.say) said.textContent = theirs.dataset.say;
-      const focused = ours.contains(document.activeElement) ? document.activeElement.id : "";
-      sources.set(theirs.id, source);
-      const placed = document.importNode(theirs, true);
-      ours.replaceWith(placed);
-      furnish(placed);
-      if (focused) document.getElementById(focused)?.focus({ preventScroll: true });
+  const applyUpdate = (newPage) => {
+    for (const incoming of newPage.querySelectorAll("[data-live]")) {
+      const displayed = document.getElementById(incoming.id);
+      const source = incoming.outerHTML;
+      if (displayed === null || serverHtml.get(incoming.id) === source || isBeingSelected(displayed)) continue;
+      if (incoming.dataset.say && incoming.dataset.say !== displayed.dataset.say) {
+        announcer.textContent = incoming.dataset.say;
+      }
+      const focusedId = displayed.contains(document.activeElement) ? document.activeElement.id : "";
+      serverHtml.set(incoming.id, source);
+      const replacement = document.importNode(incoming, true);
+      displayed.replaceWith(replacement);
+      addCopyButtons(replacement);
+      if (focusedId) document.getElementById(focusedId)?.focus({ preventScroll: true });
     }
-    document.title = fresh.title;
-    const at = fresh.getElementById("live-time");
-    liveTime.dateTime = at.dateTime;
-    liveTime.textContent = at.textContent;
-    skew = Date.parse(at.dateTime) - Date.now();
+    document.title = newPage.title;
+    const renderedAt = newPage.getElementById("live-time");
+    liveTime.dateTime = renderedAt.dateTime;
+    liveTime.textContent = renderedAt.textContent;
+    skewMs = Date.parse(renderedAt.dateTime) - Date.now();
   };
 
-  const show = (state) => {
+  const showState = (state) => {
     live.className = "live " + state;
     liveState.textContent = state === "renewed" ? "live, as of" : "as of";
     document.body.classList.toggle("stopped", state === "stopped");
-    if (state === "renewed") lost.hidden = true;
-    else if (lost.hidden) { lost.hidden = false; }
+    if (state === "renewed") connectionWarning.hidden = true;
+    else if (connectionWarning.hidden) { connectionWarning.hidden = false; }
   };
 
-  const renew = async () => {
+  const refresh = async () => {
     clearTimeout(timer);
-    const turn = ++asked;
+    const requestId = ++lastRequestId;
     try {
-      const answer = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(10000) });
-      if (answer.status === 401) { location.reload(); return; }
-      if (!answer.ok) throw new Error("status " + answer.status);
-      const page = await answer.text();
-      if (turn > taken) {
-        taken = turn;
-        take(new DOMParser().parseFromString(page, "text/html"));
+      const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(10000) });
+      if (response.status === 401) { location.reload(); return; }
+      if (!response.ok) throw new Error("status " + response.status);
+      const page = await response.text();
+      if (requestId > lastAppliedId) {
+        lastAppliedId = requestId;
+        applyUpdate(new DOMParser().parseFromString(page, "text/html"));
       }
       failures = 0;
-      show("renewed");
+      showState("renewed");
     } catch {
       failures += 1;
-      if (failures > 1) show("stopped"); // one answer that is lost is no news
+      if (failures > 1) showState("stopped"); // Ignore a single failed request.
     }
-    tick();
-    if (!document.hidden) timer = setTimeout(renew, EVERY_MS);
+    updateAges();
+    if (!document.hidden) timer = setTimeout(refresh, REFRESH_INTERVAL_MS);
   };
 
-  skew = Date.parse(live.dataset.at) - Date.now();
+  skewMs = Date.parse(live.dataset.at) - Date.now();
   for (const section of document.querySelectorAll("[data-live]")) {
-    sources.set(section.id, section.outerHTML);
-    furnish(section);
+    serverHtml.set(section.id, section.outerHTML);
+    addCopyButtons(section);
   }
-  document.addEventListener("visibilitychange", () => { if (!document.hidden) renew(); });
-  setInterval(tick, 1000);
-  timer = setTimeout(renew, 1000);
+  document.addEventListener("visibilitychange", () => { if (!document.hidden) refresh(); });
+  setInterval(updateAges, 1000);
+  timer = setTimeout(refresh, 1000);
 })();
