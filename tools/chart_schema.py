@@ -14,6 +14,7 @@ from typing import Any, get_args, get_origin
 
 from pydantic import ValidationError
 
+from etcd_dr.config.cluster import HealthSection
 from etcd_dr.config.fields import Section
 from etcd_dr.config.model import Config
 from etcd_dr.domain.thresholds import Thresholds
@@ -221,7 +222,7 @@ def schema_text() -> str:
                 "if": {"type": "object"},
                 "then": properties[name]["items"],
             }
-    thresholds = definitions["HealthSection"]["properties"]["thresholds"]
+    thresholds = definitions[HealthSection.__name__]["properties"]["thresholds"]
     thresholds |= _section(**dict.fromkeys(_THRESHOLDS, thresholds["additionalProperties"]))
     schema = {
         "$schema": "https://json-schema.org/draft/2020-12/schema",

@@ -1,4 +1,4 @@
-"""docs/reference, whose pages are made from the code: where it lies, how its pages link to the rest of the manual, and what models say of themselves."""
+"""Shared helpers for generating the pages in docs/reference."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ _LINK = re.compile(r"\]\((?=[\w/-]+\.md)(?P<page>[\w/-]+)\.md")
 
 
 Model = BaseModel | StoredUsage
-"""What pages are made from: settings, and the records in a store."""
+"""A configuration section or a stored record."""
 
 
 def linked(text: str) -> str:
-    """Return a text whose links are written as from docs/, as a page of docs/reference has them."""
+    """Convert Markdown links that are relative to docs/ into links that are relative to docs/reference."""
     return _LINK.sub(
         lambda link: f"]({'' if (REFERENCE / link['page']).with_suffix('.md').is_file() else '../'}{link['page']}.md",
         text,
@@ -33,28 +33,27 @@ def linked(text: str) -> str:
 
 
 def descriptions(model: type[Model]) -> dict[str, str]:
-    """Return the text below each field, which is nobody's docstring to Python itself."""
+    """Return the docstrings of a model's fields, keyed by field name.
+
+    They are parsed from the source code, because Python discards attribute docstrings.
+    """
     [definition] = ast.parse(inspect.getsource(model)).body
-    body = getattr(definition, "body", [])
-    return {
-        field.target.id: inspect.cleandoc(text.value.value)
-        for field, text in itertools.pairwise(body)
-        if isinstance(field, ast.AnnAssign)
-        and isinstance(field.target, ast.Name)
-        and isinstance(text, ast.Expr)
-        and isinstance(text.value, ast.Constant)
-        and isinstance(text.value.value, str)
-    }
+    docstrings = {}
+    for statements in itertools.pairwise(getattr(definition, "body", [])):
+        match statements:
+            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(docstring))):
+                docstrings[name] = inspect.cleandoc(docstring)
+    return docstrings
 
 
 def without_none(annotation: Any) -> Any:
-    """Return the type itself: not that it may be absent, nor what else is said of it."""
-    kind = typing.get_origin(annotation)
-    inner = typing.get_args(annotation)
-    if kind is typing.Annotated:
-        return without_none(inner[0])
-    if kind in (Union, types.UnionType):
-        [annotation] = [each for each in inner if each is not type(None)]
+    """Return the underlying type of an annotation, without `Annotated` metadata or `| None`."""
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
+    if origin is typing.Annotated:
+        return without_none(arguments[0])
+    if origin in (Union, types.UnionType):
+        [annotation] = [argument for argument in arguments if argument is not type(None)]
         return without_none(annotation)
     return annotation
 
