@@ -1,6 +1,6 @@
-"""`python -m tools.records_page`: write docs/reference/stored-records.md from the models of what lies in a store.
+"""Generate docs/reference/stored-records.md from the record models: `python -m tools.records_page`.
 
-What a field means stands beside it in the code. The rules that hold for all records are in docs/stored-format.md.
+The text comes from the field descriptions. The rules that apply to all records are in docs/stored-format.md.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ RECORDS: Mapping[str, type[Model]] = {
     "claims: a claim": SlotClaim,
     "claims: decision.json": SlotDecision,
 }
-"""By what they are called in a store. The plan of a recovery has no fields that others may rely on."""
+"""The record models, keyed by their name in a store. Recovery plans are omitted because their fields are internal."""
 
 _INTRODUCTION = """\
 # Stored records
@@ -76,7 +76,6 @@ _WORDS: Mapping[Any, str] = {
 
 
 def page() -> str:
-    """Return the whole page."""
     return "\n".join([_INTRODUCTION, *(line for name, model in RECORDS.items() for line in _section(name, model))])
 
 
@@ -87,25 +86,25 @@ def _section(name: str, model: type[Model]) -> Iterator[str]:
 
 
 def _rows(path: str, model: type[Model]) -> Iterator[str]:
-    """Yield a row for each field, and below it those of the record in it. A record that has a section is not repeated."""
-    below = descriptions(model)
+    """Yield a table row for each field, including the fields of nested records that have no section of their own."""
+    docstrings = descriptions(model)
     for name, annotation, description in _fields(model):
         inner = _record(annotation)
         is_list = typing.get_origin(without_none(annotation)) is tuple
-        is_apart = inner in RECORDS.values()
-        about = description or below.get(name) or ("" if inner is None or is_apart else inner.__doc__)
-        yield f"| `{path}{name}` | {_value(annotation)} | {_sentence(about)} |"
-        if inner is not None and not is_apart:
+        has_own_section = inner in RECORDS.values()
+        text = description or docstrings.get(name) or ("" if inner is None or has_own_section else inner.__doc__)
+        yield f"| `{path}{name}` | {_value(annotation)} | {_sentence(text)} |"
+        if inner is not None and not has_own_section:
             yield from _rows(f"{path}{name}{'[]' if is_list else ''}.", inner)
 
 
 def _fields(model: type[Model]) -> Iterator[tuple[str, Any, str | None]]:
-    """Yield the fields that are stored, each with its type, and what it says of itself."""
+    """Yield the name, type and description of each stored field except `version`."""
     if issubclass(model, BaseModel):
         yield from (
-            (name, each.annotation, each.description)
-            for name, each in model.model_fields.items()
-            if name != "version" and not each.exclude
+            (name, field.annotation, field.description)
+            for name, field in model.model_fields.items()
+            if name != "version" and not field.exclude
         )
         return
     for name, annotation in typing.get_type_hints(model, include_extras=True).items():
@@ -113,18 +112,21 @@ def _fields(model: type[Model]) -> Iterator[tuple[str, Any, str | None]]:
 
 
 def _sentence(text: str | None) -> str:
-    said = one_line(text).replace("None", "null").replace("|", "&#124;")
-    return f"{said[:1].upper()}{said[1:]}{'' if said.endswith(('.', '…')) or not said else '.'}"
+    line = one_line(text).replace("None", "null").replace("|", "&#124;")
+    return f"{line[:1].upper()}{line[1:]}{'' if line.endswith(('.', '…')) or not line else '.'}"
 
 
 def _record(annotation: Any) -> type[Model] | None:
-    """Return the model of what is a record in JSON, too: a digest is one text."""
-    found = inner_model(annotation)
-    return None if found is Digest else found
+    """Return the nested record model in an annotation, or None.
+
+    A `Digest` is excluded because it is stored as a string.
+    """
+    model = inner_model(annotation)
+    return None if model is Digest else model
 
 
 def _value(annotation: Any) -> str:
-    """Return what a field may hold, as a reader of JSON would say it."""
+    """Describe a field's JSON type for the reference table."""
     annotation = without_none(annotation)
     origin = typing.get_origin(annotation)
     if origin is Literal:
@@ -134,8 +136,8 @@ def _value(annotation: Any) -> str:
     if isinstance(annotation, type) and issubclass(annotation, StrEnum):
         return ", ".join(f"`{value}`" for value in annotation)
     if (record := _record(annotation)) is not None:
-        apart = next((name for name, model in RECORDS.items() if model is record), None)
-        return "record" if apart is None else f"[record](#{anchor(apart)})"
+        section = next((name for name, model in RECORDS.items() if model is record), None)
+        return "record" if section is None else f"[record](#{anchor(section)})"
     return _WORDS.get(origin or annotation, "text")
 
 
