@@ -1,22 +1,12 @@
-"""Where a connection goes, the certificates on both of its ends, and why none comes about.
+"""Endpoints, tunnels and client credentials for connections to etcd members.
 
-- Files are read each time: certificates rotate under a running process.
-- Unusable files (missing, not PEM, a key that is not the certificate's) are a ConfigError. A client certificate that
-  has expired is used all the same: the member's clock decides, and `why_not` finds it when the member refuses.
-- Without a CA file the member is judged by this machine's own authorities, as etcdctl does, and not by the list that
-  gRPC brings along.
-- Of members in pods, their StatefulSet says what the settings leave out (`as_now`), and the way there may be a tunnel
-  (`locate`). Every connection to a member is made by `Endpoint.dial`, or by gRPC where there is no tunnel.
-- Key material stays out of representations, errors and logs.
-- Libraries say "socket closed" or "data corrupted" when a connection fails. So `why_not` makes another one, briefly and
-  with the same certificates, and names what happens there. The words for people are each service's own.
-- cryptography is loaded for the first certificate or key that is read: it takes as long as asking a member, and without
-  TLS there is none.
+Every connection to a member is opened by `Endpoint.dial`, or by gRPC if there is no tunnel.
 
-HTTPS_PROXY and HTTP_PROXY say which requests over HTTP go through a proxy, except for what NO_PROXY names. Python's own
-rules know names and their endings. Kubernetes nodes are given networks (10.0.0.0/8) and wildcards (*.example.com) as
-well, which curl and Go honour; here they hold for the address that is really asked, with a bucket's name where that is
-part of the host. As there, no name is looked up to see whether its address lies in a network.
+Credential files are read on every use, because certificates are rotated while the process runs. Key material never
+appears in reprs, errors or logs.
+
+The cryptography library is imported on first use. Importing it takes as long as querying a member, and connections
+without TLS do not need it.
 """
 
 from __future__ import annotations
@@ -42,6 +32,7 @@ from pydantic import Field
 from etcd_dr.adapters.local_files import read_named
 from etcd_dr.config.connections import EtcdInPods, EtcdSection, in_brackets
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
+from etcd_dr.domain.nodes.clients import printed_by
 from etcd_dr.domain.text import as_utf8, host_and_port
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.hints import ShellCommand, hint
@@ -57,7 +48,7 @@ if TYPE_CHECKING:
 
     from etcd_dr.adapters.kubernetes.members import SetMembers
 
-# crypto/x509/root_linux.go, certFiles: what etcdctl would find.
+# The CA bundle paths that etcdctl searches (Go: crypto/x509/root_linux.go, certFiles).
 _BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -68,8 +59,8 @@ _BUNDLES = (
 )
 _MAX_AUTHORITIES = 1000
 HUNG_UP = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
-"""What a peer leaves behind that went away during TLS; one that refuses our certificate sends an alert."""
-# X509_V_ERR_* in OpenSSL's x509_vfy.h. The two of a name are of a host and of an address.
+"""Errors that mean the peer disconnected. A peer that rejects the client certificate sends a TLS alert instead."""
+# X509_V_ERR_* in OpenSSL's x509_vfy.h. 62 is a hostname mismatch, and 64 is an IP address mismatch.
 _JUDGEMENTS = {
     **dict.fromkeys((18, 19, 20, 21), "authority"),
     9: "not-yet-valid",
@@ -84,68 +75,74 @@ _FAULTS = {
     "ALERT": "client-certificate",
     "WRONG_VERSION": "not-tls",
 }
-"""What OpenSSL says of a handshake that was not ended by its own judgement; the first that is found counts."""
+"""Fault codes by substring of OpenSSL's error reason. The first match wins."""
 EXPIRY_FAULTS = frozenset({"expired", "client-expired"})
-"""The results of `fault_of` for an expired server or client certificate."""
-# RFC 9113, 3.4: the client's greeting, followed by an empty SETTINGS frame. etcd tells protocols apart by it.
+"""The results of `classify_tls_error` for an expired server or client certificate."""
+# The client connection preface and an empty SETTINGS frame (RFC 9113, 3.4). etcd uses it to detect HTTP/2.
 _HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
-# How long a refusal of our certificate may take to arrive: a round trip, and a busy server's check of it.
+# How long to wait for the server to reject the client certificate. This covers a round trip to a busy server.
 _REFUSAL_SECONDS = 2.0
 
 
 def proxy_for(url: str) -> str | None:
-    """Return the URL of the proxy that the environment names for this address; None: it is asked directly.
+    """Return the proxy URL that HTTPS_PROXY or HTTP_PROXY sets for `url`, or None for a direct connection.
 
-    Raises ValueError for what is no URL.
+    Python matches NO_PROXY only by hostname and suffix. Kubernetes nodes also use networks (10.0.0.0/8) and wildcards
+    (*.example.com), which this function supports, as curl and Go do. Entries are matched against the full hostname,
+    including any bucket name. Hostnames are not resolved to match them against networks.
+
+    Raises ValueError if `url` is invalid.
     """
     parts = urlsplit(url)
-    found = getproxies()
+    proxies = getproxies()
     host = parts.hostname or ""
     port = parts.port
-    proxy = found.get(parts.scheme)
-    exceptions = found.get("no", "").replace(",", " ").split()
+    proxy = proxies.get(parts.scheme)
+    no_proxy_entries = proxies.get("no", "").replace(",", " ").split()
     if not proxy or proxy_bypass(parts.netloc.rpartition("@")[2]):
         return None
-    if any(is_named(host, port, by=entry) for entry in exceptions):
+    if any(is_named(host, port, by=entry) for entry in no_proxy_entries):
         return None
     return proxy if "://" in proxy else f"http://{proxy.removeprefix('//')}"
 
 
 def is_named(host: str, port: int | None, *, by: str) -> bool:
-    """Tell whether an entry of NO_PROXY means this host: an address, a network, or a name with wildcards.
+    """Return whether a host matches a NO_PROXY entry.
 
-    `host` is in lower case and without brackets. An entry may end with a port.
+    `host` must be lowercase and have no brackets. The entry is an IP address, a network or a hostname with wildcards,
+    and it may include a port.
     """
     try:
         return ip_address(host) in ip_network(by.strip("[]"), strict=False)
-    except ValueError:  # one of them is a name, or the entry has a port
-        name, colon, wanted = by.lower().rpartition(":")
-        if not colon or not wanted.isdigit():
+    except ValueError:  # the host or the entry is a hostname, or the entry has a port
+        name, colon, entry_port = by.lower().rpartition(":")
+        if not colon or not entry_port.isdigit():
             name = by.lower()
-        elif int(wanted) != port:
+        elif int(entry_port) != port:
             return False
         return fnmatchcase(host, name.strip("[]"))
 
 
 class Tunnel(Protocol):
-    """A way to one port that is not this machine's own network."""
+    """An indirect route to a member's port, such as a port-forward or an SSH tunnel."""
 
     def open(self, seconds: float) -> socket.socket:
-        """Return a connection at once. Where its other end is not reached within `seconds`, it is closed."""
+        """Return a socket without blocking. The connection is closed if the member is not reached within `seconds`."""
 
     @property
     def failure(self) -> EtcdError | None:
-        """Why connections end or are silent, which they cannot tell themselves; None: the member is reached."""
+        """The error that explains why connections close or hang, or None if the member is reachable."""
 
     def delay(self, seconds: float) -> EtcdError | None:
-        """Return an error where the way itself has used up most of the last `seconds`, which were the member's to answer in."""
+        """Return an error if opening the tunnel took most of the last `seconds`, leaving little time for the member."""
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """One URL of a member, taken apart. `host` is a DNS name or an address, an IPv6 address without brackets.
+    """A parsed member URL.
 
-    Where `host` does not lead to it from here, `alias` is a name that does, or there is a `tunnel`.
+    `host` is a DNS name or an IP address without brackets. If this machine cannot reach `host`, connections use the
+    hostname `alias` or go through `tunnel`.
     """
 
     url: str
@@ -157,59 +154,71 @@ class Endpoint:
 
     @property
     def address(self) -> str:
-        """`host:port`, with brackets around an IPv6 address."""
+        """The `host:port` string, with brackets around an IPv6 address."""
         return host_and_port(self.host, self.port)
 
     def dial(self, seconds: float) -> socket.socket:
-        """Return a connection, on which each step may take `seconds`. Raises OSError, UnicodeError."""
+        """Open a socket with a timeout of `seconds` per operation. Raises OSError or UnicodeError on failure."""
         if self.tunnel is not None:
             return self.tunnel.open(seconds)
         return socket.create_connection((self.alias or self.host, self.port), timeout=seconds)
 
     @property
     def failure(self) -> EtcdError | None:
-        """What its tunnel says of a connection that failed, which counts before all else."""
+        """The tunnel's error, if any. It takes precedence over other explanations of a failed connection."""
         return self.tunnel.failure if self.tunnel is not None else None
 
 
 class HeldFile(PosixPath):
-    """A file whose `body` stays in memory: a key of a Secret or ConfigMap, or a node's file named `NODE:PATH`."""
+    """A path whose content is kept in memory.
+
+    It represents a key of a Secret or ConfigMap, or a file on a node (`NODE:PATH`).
+    """
 
     body: bytes
 
 
 class TunneledEtcd(EtcdSection):
-    """Settings for members that this machine cannot all reach directly. `tunnel_to` returns None for a direct one."""
+    """Connection settings for a cluster in which some members are reachable only through a tunnel.
+
+    `tunnel_to` returns None for a member that is directly reachable.
+    """
 
     tunnel_to: Callable[[Endpoint], Tunnel | None] = Field(exclude=True)
 
 
 def members_in_pods(section: EtcdSection) -> SetMembers | None:
-    """Return what is known of the members' StatefulSet, which is read the first time; None: they run in none."""
+    """Return the members of the configured StatefulSet, or None if etcd does not run in a StatefulSet.
+
+    The first call reads the StatefulSet from the Kubernetes API.
+    """
     if not isinstance(section, EtcdInPods):
         return None
-    from etcd_dr.adapters.kubernetes.members import members_of  # noqa: PLC0415 - its library takes a second to load
+    from etcd_dr.adapters.kubernetes.members import members_of  # noqa: PLC0415 - kubernetes is slow to import
 
     return members_of(section)
 
 
 def as_now(section: EtcdSection) -> EtcdSection:
-    """Return the settings with what a StatefulSet adds to them. Raises ConfigError, MemberNotAsked."""
-    pods = members_in_pods(section)
-    return section if pods is None else pods.section()
+    """Return the connection settings, with unset values filled in from the StatefulSet if there is one.
+
+    Raises ConfigError or MemberNotAsked if discovery failed.
+    """
+    members = members_in_pods(section)
+    return section if members is None else members.section()
 
 
 def locate(section: EtcdSection, url: str) -> Endpoint:
-    """Return a member's URL with the way there. Raises ConfigError."""
-    pods = members_in_pods(section)
+    """Parse a member URL and attach the tunnel or alias needed to reach it. Raises ConfigError if it is invalid."""
+    members = members_in_pods(section)
     endpoint = parse_endpoint(url)
     if isinstance(section, TunneledEtcd):
         return replace(endpoint, tunnel=section.tunnel_to(endpoint))
-    return endpoint if pods is None else pods.locate(endpoint)
+    return endpoint if members is None else members.locate(endpoint)
 
 
 def parse_endpoint(url: str) -> Endpoint:
-    """Return the parts of `https://host:port` or `http://host:port`. Raises ConfigError for anything else."""
+    """Parse `https://host:port` or `http://host:port`. Raises ConfigError for any other format."""
     with contextlib.suppress(ValueError):
         parts = urlsplit(url)
         if parts.username is not None or parts.password is not None:
@@ -224,11 +233,11 @@ def parse_endpoint(url: str) -> Endpoint:
             and parts.port is not None
             and not parts.path.strip("/")
         ):
-            host = parts.hostname.replace("%25", "%")  # before the zone of a link-local address (RFC 6874)
+            host = parts.hostname.replace("%25", "%")  # the zone separator of a link-local address (RFC 6874)
             return Endpoint(url=url, host=host, port=parts.port, uses_tls=parts.scheme == "https")
-    if right := in_brackets(url):
+    if corrected_url := in_brackets(url):
         raise ConfigError(
-            "invalid endpoint URL", subject=url, next_step=f"Enclose the IPv6 address in brackets: {right}"
+            "invalid endpoint URL", subject=url, next_step=f"Enclose the IPv6 address in brackets: {corrected_url}"
         )
     raise ConfigError(
         "invalid endpoint URL",
@@ -239,7 +248,7 @@ def parse_endpoint(url: str) -> Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class ClientIdentity:
-    """The client certificate (in PEM with the chain that its file holds) and its key, and where they came from."""
+    """A client certificate and its private key. `certificate_pem` includes any chain in the certificate file."""
 
     cert_file: Path
     key_file: Path
@@ -250,10 +259,10 @@ class ClientIdentity:
 
 @dataclass(frozen=True, slots=True)
 class TlsMaterial:
-    """Whom to trust and what to show. `expected_name` is looked for in the member's certificate; None: its host.
+    """The trusted CAs, client certificate and verification settings for a TLS connection.
 
-    `ca_file` None: `ca_pem` is what this machine trusts, or None where it has no bundle either. `trusts_anyone`: the
-    member's certificate is not checked at all.
+    If `ca_file` is None, `ca_pem` is the system CA bundle, or None if there is no bundle. `expected_name` overrides the
+    hostname that the member's certificate must contain. `skips_verification` disables all checks of that certificate.
     """
 
     ca_file: Path | None
@@ -264,7 +273,13 @@ class TlsMaterial:
 
 
 def read_tls_material(section: EtcdSection) -> TlsMaterial:
-    """Return what the files hold now. Raises ConfigError; `subject` is the file."""
+    """Read the configured CA file, client certificate and key.
+
+    Like etcdctl, this falls back to the system CA bundle, not to the one included in gRPC. An expired client
+    certificate is still used, because only the member's clock determines whether it is valid.
+
+    Raises ConfigError, with the file as its subject, if a file is missing or invalid or if the key does not match.
+    """
     if section.cacert is None:
         ca_pem = _system_roots()
     else:
@@ -272,7 +287,7 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
         _certificates(ca_pem, section.cacert, what="CA file")
     identity = None
     if section.cert is not None and section.key is not None:
-        # A rotation may have fallen between the two reads; only a mismatch that stays is one.
+        # Retry once, because the files may have been rotated between reading the certificate and reading the key.
         identity = _read_pair(section.cert, section.key) or _read_pair(section.cert, section.key)
         if identity is None:
             raise ConfigError(
@@ -288,7 +303,7 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
 
 
 def password_of(section: EtcdSection) -> str:
-    """Return the password of the configured user. Raises ConfigError."""
+    """Return the configured user's password. Raises ConfigError if the password file is unset or invalid."""
     if section.password_file is None:
         raise ConfigError(
             f"password_file is not set for user {section.username}",
@@ -300,7 +315,7 @@ def password_of(section: EtcdSection) -> str:
 
 
 def read_password(path: Path) -> str:
-    """Return the password in a file without the lines that editors add behind it. Raises ConfigError."""
+    """Read a password file, ignoring trailing blank lines. Raises ConfigError if it is unreadable or invalid."""
     try:
         password = _read(path, what="password file").decode()
     except UnicodeDecodeError as error:
@@ -327,10 +342,10 @@ def read_password(path: Path) -> str:
 
 
 def trusting_context(material: TlsMaterial, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
-    """Return a context that accepts what the material trusts, and shows our certificate. Raises ConfigError.
+    """Create a TLS context that verifies the server as configured and presents the client certificate.
 
-    As in gRPC, an intermediate authority in the file is trusted by itself, and a certificate's common name is not
-    taken for a host name.
+    As in gRPC, an intermediate CA in the CA file is a trust anchor, and the common name is not treated as a hostname.
+    Raises ConfigError if a file cannot be loaded.
     """
     if material.trusts_anyone:
         return accepting_context(material, protocols=protocols)
@@ -346,9 +361,10 @@ def trusting_context(material: TlsMaterial, *, protocols: Sequence[str] = ()) ->
 
 
 def accepting_context(material: TlsMaterial | None = None, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
-    """Return a context that accepts every certificate. Raises ConfigError.
+    """Create a TLS context that accepts any server certificate.
 
-    Unless the user asked for no checks, it is only for looking: nothing secret is sent over it.
+    Do not send secrets over it unless the user has disabled verification. Raises ConfigError if the client certificate
+    cannot be loaded.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -357,18 +373,21 @@ def accepting_context(material: TlsMaterial | None = None, *, protocols: Sequenc
 
 
 def read_certificates(path: Path, role: CertificateRole) -> tuple[Certificate, ...]:
-    """Return what our client certificate says, or each authority in the CA file. Raises ConfigError."""
+    """Return the details of the client certificate in a file, or of every certificate in a CA file.
+
+    Raises ConfigError if the file is unreadable or invalid.
+    """
     is_ca = role is CertificateRole.CA
-    what = "CA file" if is_ca else "client certificate"
-    found = _certificates(_read(path, what=what, rejects_utf16=not is_ca), path, what=what)[
-        : _MAX_AUTHORITIES if is_ca else 1
-    ]
-    with _usable(path, what=what):
-        return tuple(described(certificate, role, str(path)) for certificate in found)
+    description = "CA file" if is_ca else "client certificate"
+    pem = _read(path, what=description, rejects_utf16=not is_ca)
+    limit = _MAX_AUTHORITIES if is_ca else 1
+    certificates = _certificates(pem, path, what=description)[:limit]
+    with _usable(path, what=description):
+        return tuple(described(certificate, role, str(path)) for certificate in certificates)
 
 
 def described(certificate: x509.Certificate, role: CertificateRole, source: str) -> Certificate:
-    """Return what a certificate says. Raises ValueError for one that is malformed inside."""
+    """Convert an X.509 certificate to a `Certificate`. Raises ValueError if one of its fields is malformed."""
     key_id, issuer_key_id, _ = extensions_of(certificate)
     return Certificate(
         role=role,
@@ -384,8 +403,11 @@ def described(certificate: x509.Certificate, role: CertificateRole, source: str)
 
 
 def extensions_of(certificate: x509.Certificate) -> tuple[str, str, tuple[str, ...]]:
-    """Return subject and authority key identifiers as hex, then DNS names and addresses; empty where it has none."""
-    from cryptography import x509  # noqa: PLC0415 - heavy, see above
+    """Return a certificate's subject key ID, authority key ID and subject alternative names.
+
+    The IDs are hexadecimal. A missing extension results in an empty value.
+    """
+    from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
 
     key_id = issuer_key_id = ""
     names: tuple[str, ...] = ()
@@ -401,11 +423,11 @@ def extensions_of(certificate: x509.Certificate) -> tuple[str, str, tuple[str, .
 
 
 def _system_roots() -> bytes | None:
-    """Return this machine's bundle of authorities: OpenSSL's (SSL_CERT_FILE counts), else where Go looks for one."""
-    known = ssl.get_default_verify_paths().cafile
-    for place in ([known] if known else []) + list(_BUNDLES):
+    """Return the system CA bundle. OpenSSL's path, which honors SSL_CERT_FILE, is tried before Go's paths."""
+    openssl_bundle = ssl.get_default_verify_paths().cafile
+    for path in ([openssl_bundle] if openssl_bundle else []) + list(_BUNDLES):
         with contextlib.suppress(OSError):
-            return Path(place).read_bytes()
+            return Path(path).read_bytes()
     return None
 
 
@@ -413,20 +435,20 @@ def _showing_ours(context: ssl.SSLContext, material: TlsMaterial | None, protoco
     if protocols:
         context.set_alpn_protocols(list(protocols))
     if material is not None and material.identity is not None:
-        ours = material.identity
-        with _usable(ours.cert_file, what="client certificate or its key"):
-            if isinstance(ours.key_file, HeldFile):
+        identity = material.identity
+        with _usable(identity.cert_file, what="client certificate or its key"):
+            if isinstance(identity.key_file, HeldFile):
                 with os.fdopen(memfd_create("etcd-dr-client"), "wb", buffering=0) as file:  # `ssl` reads only files
-                    file.write(ours.certificate_pem + b"\n" + ours.key_pem)
+                    file.write(identity.certificate_pem + b"\n" + identity.key_pem)
                     context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")
             else:
-                # Without a password OpenSSL would ask the terminal for that of a key that was encrypted meanwhile.
-                context.load_cert_chain(ours.cert_file, ours.key_file, password="")
+                # The empty password prevents OpenSSL from prompting if the key was encrypted after it was read.
+                context.load_cert_chain(identity.cert_file, identity.key_file, password="")
     return context
 
 
 def _read_pair(cert_file: Path, key_file: Path) -> ClientIdentity | None:
-    """Return None where the certificate and the key have different public keys."""
+    """Read a certificate and its private key. Return None if they do not match."""
     certificate_pem = _read(cert_file, what="client certificate", rejects_utf16=True)
     key_pem = _read(key_file, what="client key", rejects_utf16=True)
     leaf = _certificates(certificate_pem, cert_file, what="client certificate")[0]
@@ -438,8 +460,8 @@ def _read_pair(cert_file: Path, key_file: Path) -> ClientIdentity | None:
 def _read(path: Path, *, what: str, rejects_utf16: bool = False) -> bytes:
     if isinstance(path, HeldFile):
         return path.body
-    check = hint("Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(path))}"))
-    body = read_named(path, f"the {what}", kind=ConfigError, next_step=check)
+    next_step = hint("Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(path))}"))
+    body = read_named(path, f"the {what}", kind=ConfigError, next_step=next_step)
     if rejects_utf16 and body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raise ConfigError(  # OpenSSL reads these files itself
             f"the {what} is encoded as UTF-16 (the PowerShell default) instead of UTF-8",
@@ -453,7 +475,7 @@ def _read(path: Path, *, what: str, rejects_utf16: bool = False) -> bytes:
 
 
 def _certificates(pem: bytes, path: Path, *, what: str) -> list[x509.Certificate]:
-    from cryptography import x509  # noqa: PLC0415 - heavy, see above
+    from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
 
     try:
@@ -469,7 +491,7 @@ def _certificates(pem: bytes, path: Path, *, what: str) -> list[x509.Certificate
 
 @contextlib.contextmanager
 def _usable(path: Path | None, *, what: str) -> Iterator[None]:
-    """Turn what the libraries have against a file that parses into a ConfigError."""
+    """Convert errors from loading a certificate or key file to ConfigError."""
     try:
         yield
     except (OSError, ValueError) as error:
@@ -488,8 +510,6 @@ def openssl_hint(instruction: str, path: Path, arguments: str) -> str:
     """Return a hint with the command that runs openssl on a local file, a key of a Secret, or a file on a node."""
     file = str(path)
     if isinstance(path, HeldFile):
-        from etcd_dr.domain.nodes.clients import printed_by  # noqa: PLC0415 - only for etcd in pods
-
         if command := printed_by(file):
             return hint(f"{instruction}:", ShellCommand(f"{command} | openssl {arguments}"))
         node, _, file = file.partition(":")
@@ -499,8 +519,11 @@ def openssl_hint(instruction: str, path: Path, arguments: str) -> str:
 
 @lru_cache(maxsize=16)
 def _private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
-    """Return the key. Every connection reads the files anew, and validating an RSA key takes 50 to 130 ms."""
-    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - heavy, see above
+    """Parse a PEM private key.
+
+    The result is cached, because every connection rereads the file and validating an RSA key takes 50 to 130 ms.
+    """
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - cryptography is slow to import
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
 
     try:
@@ -523,21 +546,23 @@ def _private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
 
 
 def _public_bytes(key: CertificatePublicKeyTypes | PublicKeyTypes) -> bytes:
-    from cryptography.hazmat.primitives import serialization  # noqa: PLC0415 - heavy, see above
+    from cryptography.hazmat.primitives import serialization  # noqa: PLC0415 - cryptography is slow to import
 
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
 def fault_of(error: ssl.SSLError) -> str:
-    """Return what is wrong in a word: with the other side's certificate, or with ours (`client-…`), says its alert."""
+    """Return a short fault code for a TLS error.
+
+    Codes that start with `client-` mean that the server rejected the client certificate.
+    """
     if isinstance(error, ssl.SSLCertVerificationError):
         return _JUDGEMENTS.get(error.verify_code, "certificate")
-    return next((fault for words, fault in _FAULTS.items() if words in (error.reason or "")), "handshake")
+    return next((fault for substring, fault in _FAULTS.items() if substring in (error.reason or "")), "handshake")
 
 
 class Reason(NamedTuple):
-    """Why a connection fails: a word for programs, a part of a sentence, and what OpenSSL raised
-    where TLS is at fault."""
+    """The cause of a connection failure: a fault code, a message fragment and the TLS error, if any."""
 
     name: str
     said: str = ""
@@ -553,16 +578,18 @@ def why_not(
     tunnel: Tunnel | None = None,
     seconds: float,
 ) -> Reason | None:
-    """Return why no gRPC goes over a connection; None: nothing was found wrong. Never raises for what the network does.
+    """Open a test connection to find out why gRPC cannot connect. Return None if no problem is found.
 
-    `context` None: without TLS. `name` is looked for in the certificate in place of the host. `seconds` bounds each
-    step. Nothing is sent but an HTTP/2 greeting or a plain HTTP request line.
+    Client libraries report only vague errors such as "socket closed". This function checks, in order:
 
-    1. Connect: name not found, refused, no route, silence.
-    2. Without TLS: does it answer a TLS greeting? Does it speak HTTP/2, as every gRPC server does, only HTTP/1, or not
-       at all? A process that was stopped takes connections and says nothing.
-    3. With TLS: does *our* check of its certificate fail, and over what? Does it speak TLS at all, and HTTP/2 in it?
-    4. Does it refuse *our* certificate? With TLS 1.3 that is said only after the handshake, so one read follows.
+    1. Whether the hostname resolves and the port accepts a connection.
+    2. Without TLS (`context` is None): whether the server expects TLS, supports only HTTP/1, or does not respond. A
+       suspended process accepts connections but never responds.
+    3. With TLS: whether the server's certificate is valid, and whether the server supports TLS and HTTP/2.
+    4. Whether the server rejects the client certificate. TLS 1.3 reports this after the handshake, so it takes a read.
+
+    `name` overrides the hostname expected in the certificate. `seconds` is the timeout for each step. The only data
+    sent is an HTTP/2 preface or an HTTP request line. Network errors are never raised.
     """
     dial = partial(Endpoint("", host, port, context is not None, tunnel=tunnel).dial, seconds)
     try:
@@ -570,8 +597,8 @@ def why_not(
     except socket.gaierror as error:
         return Reason("connect", f"cannot resolve host {host}: {error.strerror}")
     except TimeoutError:
-        silence = f"connection timed out after {seconds:g} s (the host is down, or a firewall is dropping packets)"
-        return Reason("connect", silence)
+        message = f"connection timed out after {seconds:g} s (the host is down, or a firewall is dropping packets)"
+        return Reason("connect", message)
     except (OSError, UnicodeError) as error:
         return Reason("connect", plainly(getattr(error, "strerror", None) or error))
     with connection:
@@ -587,10 +614,10 @@ def _why_not_plain(connection: socket.socket, dial: Callable[[], socket.socket],
     except OSError as error:
         if isinstance(error, ssl.SSLError) and "ALERT" in (error.reason or ""):
             return Reason("plain-against-tls")
-    answer = _answer_to(_HTTP2_GREETING, dial)
-    if answer is None:
+    response = _answer_to(_HTTP2_GREETING, dial)
+    if response is None:
         return Reason("silent")
-    return Reason("not-etcd", "the server supports only HTTP/1") if answer.startswith(b"HTTP/") else None
+    return Reason("not-etcd", "the server supports only HTTP/1") if response.startswith(b"HTTP/") else None
 
 
 def _why_not_tls(
@@ -601,33 +628,37 @@ def _why_not_tls(
     name: str,
     seconds: float,
 ) -> Reason | None:
-    has_shaken_hands = False
+    is_handshake_complete = False
     try:
-        with context.wrap_socket(connection, server_hostname=name) as secured:
-            has_shaken_hands = True
-            if secured.selected_alpn_protocol() != "h2":
+        with context.wrap_socket(connection, server_hostname=name) as tls_socket:
+            is_handshake_complete = True
+            if tls_socket.selected_alpn_protocol() != "h2":
                 return Reason("not-etcd", "the server supports TLS but not HTTP/2")
-            # Greeting a server that has already refused us and closed would fail first, and hide its reason.
-            secured.settimeout(min(_REFUSAL_SECONDS, seconds))
+            # Read first. If the server has rejected the certificate and disconnected, a write error would hide the
+            # alert.
+            tls_socket.settimeout(min(_REFUSAL_SECONDS, seconds))
             with contextlib.suppress(TimeoutError):
-                secured.recv(1)
-            secured.settimeout(seconds)
-            secured.sendall(_HTTP2_GREETING)
-            secured.recv(1)
+                tls_socket.recv(1)
+            tls_socket.settimeout(seconds)
+            tls_socket.sendall(_HTTP2_GREETING)
+            tls_socket.recv(1)
     except TimeoutError:
-        return None if has_shaken_hands else Reason("silent")
+        return None if is_handshake_complete else Reason("silent")
     except OSError as error:
-        refusal = error if isinstance(error, ssl.SSLError) and not isinstance(error, HUNG_UP) else None
-        if refusal is not None and (fault := fault_of(refusal)) not in ("handshake", "not-tls"):
-            return Reason(fault, getattr(refusal, "verify_message", "") or plainly(refusal.reason), refusal)
+        tls_error = error if isinstance(error, ssl.SSLError) and not isinstance(error, HUNG_UP) else None
+        if tls_error is not None and (fault := fault_of(tls_error)) not in ("handshake", "not-tls"):
+            return Reason(fault, getattr(tls_error, "verify_message", "") or plainly(tls_error.reason), tls_error)
         if (_answer_to(b"GET /version HTTP/1.0\r\n\r\n", dial) or b"").startswith(b"HTTP/"):
-            return Reason("tls-against-plain", error=refusal)
-        return Reason("connect", f"the connection was closed during the TLS handshake ({plainly(error)})", refusal)
+            return Reason("tls-against-plain", error=tls_error)
+        return Reason("connect", f"the connection was closed during the TLS handshake ({plainly(error)})", tls_error)
     return None
 
 
 def _answer_to(request: bytes, dial: Callable[[], socket.socket]) -> bytes | None:
-    """Return how a port answers without TLS: None where it stays silent, nothing where it hangs up."""
+    """Send a request without TLS, and return the first bytes of the response.
+
+    Return None on a timeout, and empty bytes if the connection fails or is closed.
+    """
     try:
         with dial() as connection:
             connection.sendall(request)
@@ -638,6 +669,6 @@ def _answer_to(request: bytes, dial: Callable[[], socket.socket]) -> bytes | Non
         return b""
 
 
-def plainly(said: object) -> str:
-    """Return the words of OpenSSL or the system as a part of a sentence."""
-    return str(said).replace("_", " ").lower()
+def plainly(error: object) -> str:
+    """Format an OpenSSL or OS error for use in the middle of a sentence."""
+    return str(error).replace("_", " ").lower()

@@ -1,6 +1,7 @@
-"""The Kubernetes API as an optional partner: requests and records, events, and the lease of each protected cluster.
+"""Adapters for the Kubernetes API.
 
-- Nothing that protects etcd needs it. It may hang, refuse or vanish at any moment, and that is an answer.
-- Every call has hard timeouts and no hidden retries. Objects are plain JSON documents: typed models of the library
-  would refuse what a newer server adds.
+The API is optional. It can hang, deny requests or go down at any time, so backups must not depend on it.
+
+Every call has a hard timeout, and the client library's own retries are disabled. Objects are plain JSON documents,
+because the library's typed models would reject additions made by newer servers.
 """

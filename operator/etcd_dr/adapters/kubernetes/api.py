@@ -1,20 +1,18 @@
-"""The one way to the Kubernetes API: requests that always end, cheaply, from any thread, and again where that is safe.
+"""A thread-safe Kubernetes API client with hard timeouts and safe retries.
 
-- Every call has a limit for connecting (never longer than that for silence) and `seconds` in all. A `CallLimits` in
-  their place has a limit for each try. No try begins that would end after the time of the call.
-- Errors are KubernetesError and its kinds, inside a watch too. An answer is not always the API's own: a proxy or load
-  balancer may have written it, as HTML. That a server is gone and that it is slow with one request are two things:
-  ApiUnreachable and its kind ApiSlow.
-- Login, TLS and proxies are the library's. Its pool of connections is used directly: to have the library build and send
-  a request took between a quarter and a third of our processor time for a write.
-- An answer 429 or 5xx with a `Retry-After` in seconds is followed, up to ten times, as client-go does
-  (rest/with_retry.go); a date or nonsense there is none.
-- A connection that breaks is as good as any the server closes between two requests. What only reads is sent again, as
-  client-go does (rest/request.go). A write is sent again once, and only for a `CallLimits`: whoever has one sends what
-  can be told from a second time (a fixed name, a uid, a version), so that the answer is a conflict if the first had
-  arrived.
-- Credentials are loaded again when they expire. If the server rejects them, they are loaded again and the request is
-  repeated once. This is safe for writes too, because the server has not processed the request.
+- `seconds` limits a call, including its retries. Pass `CallLimits` instead to also limit each attempt. The connect
+  timeout never exceeds the read timeout.
+- Failures raise KubernetesError or a subclass, also during a watch. ApiUnreachable means that the server is
+  unavailable, and its subclass ApiSlow means that only this request timed out.
+- The kubernetes library handles authentication, TLS and proxies. Requests use its connection pool directly, because its
+  request code took a quarter to a third of the CPU time of a write.
+- A 429 or 5xx response with a `Retry-After` value in seconds is retried up to ten times, as in client-go
+  (rest/with_retry.go). Dates and invalid values are ignored.
+- If the connection breaks, reads are retried, as in client-go (rest/request.go). A write is retried once, and only with
+  `CallLimits`. Such writes must include a fixed name, a UID or a resourceVersion, so that a duplicate causes a
+  conflict.
+- Credentials are reloaded when they expire. If the server rejects them, they are reloaded and the request is retried
+  once. This is safe for writes, because the server has not processed the request.
 """
 
 from __future__ import annotations
@@ -49,10 +47,10 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
+from etcd_dr.ports.kubernetes import Document
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.kubernetes.stream import Stream
-    from etcd_dr.ports.kubernetes import Document
 
 
 _DETAIL_LIMIT = 400
@@ -77,7 +75,7 @@ _FIX_REQUEST = hint(
     ShellCommand("kubectl explain etcdsnapshot.spec"),
 )
 _BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
-    400: (ResourceInvalid, (_FIX_REQUEST)),
+    400: (ResourceInvalid, _FIX_REQUEST),
     401: (
         ApiDenied,
         hint(
@@ -101,7 +99,7 @@ _BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
         ),
     ),
     410: (HistoryExpired, "List the resources again, and restart the watch from the new resourceVersion."),
-    422: (ResourceInvalid, (_FIX_REQUEST)),
+    422: (ResourceInvalid, _FIX_REQUEST),
 }
 _TITLE = re.compile(r"<title>\s*([^<]*?)\s*</title>", re.IGNORECASE)
 _CERTIFICATE_ALERT = re.compile(r"ALERT_(CERTIFICATE_EXPIRED|BAD_CERTIFICATE)")  # OpenSSL's names
@@ -110,25 +108,25 @@ Result = TypeVar("Result")
 _CONNECT_SECONDS = 3.0
 _RETRIES = 10
 _BROKEN_SECONDS = 1.0
-_SECONDS = re.compile(r"[+-]?[0-9]{1,9}")  # what Go's strconv.Atoi takes
+_SECONDS = re.compile(r"[+-]?[0-9]{1,9}")  # the syntax that Go's strconv.Atoi accepts
 WatchKind = Literal["ADDED", "MODIFIED", "DELETED", "BOOKMARK"]
 _SILENCE_SECONDS = 10.0
 _WATCH_SLACK_SECONDS = 5.0
 _PAGE = "500"
-# ConfigException and OSError: a certificate or a token file that is gone, or empty.
+# ConfigException and OSError occur if a certificate or token file is missing or empty.
 FAILURES = (urllib3.exceptions.HTTPError, ApiException, ConfigException, OSError)
 
 
 def sleep(seconds: float) -> None:
-    """Implements ports.context.Pause where there is no request to stop."""
+    """Sleep without checking for cancellation. This is the default `Pause` implementation."""
     time.sleep(seconds)
 
 
 @dataclass(frozen=True, slots=True)
 class CallLimits:
-    """How long a call may take: `silence_seconds` each time it is sent, `total_seconds` with the waits between.
+    """Timeouts for an API call: `attempt_seconds` for each attempt, and `total_seconds` including all retries.
 
-    Whoever has one also hears ApiSlow where the server answers, and only not to this request.
+    A call with these limits raises ApiSlow if it times out while the server still responds to other requests.
     """
 
     silence_seconds: float
@@ -141,17 +139,18 @@ Seconds = float | CallLimits
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """One line of a watch. A BOOKMARK's document carries nothing but a newer resourceVersion."""
+    """An event in a watch stream. The document of a BOOKMARK event contains only a newer resourceVersion."""
 
     kind: WatchKind
     document: Document
 
 
 class KubernetesApi:
-    """A client; it may be used again after `close`, which ends its connections. `namespace` is the one that this process belongs to.
+    """A client for one Kubernetes API server. It can be reused after `close`.
 
-    `acts_as` are headers of every request; one may be there several times. `cluster` is what a kubeconfig calls the server.
-    `log_in` loads the credentials again. It returns None if the previous credentials must be kept.
+    `namespace` is the default namespace, and `cluster` is the server's name in the kubeconfig. `impersonation_headers`
+    are sent with every request and may repeat a header name. `log_in` reloads the credentials, or returns None to keep
+    the current ones.
     """
 
     def __init__(
@@ -164,7 +163,8 @@ class KubernetesApi:
         log_in: Callable[[], Login | None] = lambda: None,
     ) -> None:
         self.host = str(login.configuration.host)
-        self.namespace, self.cluster = namespace, cluster or self.host
+        self.namespace = namespace
+        self.cluster = cluster or self.host
         self._acts_as = acts_as
         self._log_in = log_in
         self._login_lock = threading.Lock()  # a credential plug-in may prompt the user or open a browser
@@ -174,44 +174,42 @@ class KubernetesApi:
         self._transport.close()
 
     def get(self, path: str, *, seconds: Seconds = _SILENCE_SECONDS, accept: str = JSON, **query: str) -> Document:
-        """Return the object or list at a path. Raises ResourceMissing when there is none, and KubernetesError."""
+        """Return the object or list at an API path. Raises ResourceMissing if it does not exist."""
         return self._ask("GET", path, query=query, accept=accept, seconds=seconds)
 
     def pages(self, path: str, *, seconds: Seconds = _SILENCE_SECONDS, accept: str = JSON) -> Iterator[Document]:
-        """Yield a collection page by page to its end, each within `seconds`; all have one resourceVersion.
+        """Yield all pages of a collection at one resourceVersion. `seconds` applies to each page.
 
-        Where the server forgets that version meanwhile (after five minutes), the whole collection comes as one more page,
-        with a newer resourceVersion: the list begins anew.
+        If that version expires (after five minutes), the last page contains the entire collection at a newer version,
+        so items can repeat.
         """
-        rest = ""
+        continue_token = ""
         while True:
             try:
-                more = {"continue": rest} if rest else {}
-                page = self.get(path, seconds=seconds, accept=accept, limit=_PAGE, **more)
+                query = {"continue": continue_token} if continue_token else {}
+                page = self.get(path, seconds=seconds, accept=accept, limit=_PAGE, **query)
             except HistoryExpired:
-                if not rest:
+                if not continue_token:
                     raise
-                page = self.get(path, seconds=seconds, accept=accept)  # one answer cannot expire (client-go, pager.go)
+                # An unpaginated list cannot expire (client-go, pager.go).
+                page = self.get(path, seconds=seconds, accept=accept)
             yield page
-            rest = str((page.get("metadata") or {}).get("continue") or "")
-            if not rest:
+            continue_token = str((page.get("metadata") or {}).get("continue") or "")
+            if not continue_token:
                 return
 
     def check(self, path: str, *, seconds: float = _SILENCE_SECONDS) -> tuple[bool, str]:
-        """Return whether one of the server's own checks passes (/readyz), and its text. Raises KubernetesError."""
-        answer = self._request("GET", path, seconds=seconds, failures=(500, 503))
-        return answer.status == 200, answer.data.decode(errors="replace")
+        """Query a health endpoint such as /readyz, and return whether it passed along with the response text."""
+        response = self._request("GET", path, seconds=seconds, failures=(500, 503))
+        return response.status == 200, response.data.decode(errors="replace")
 
     def text(self, path: str, *, seconds: float = _SILENCE_SECONDS, **query: str) -> str:
-        """Return what is no object, such as the log of a pod. Raises as `get`."""
+        """Return a plain-text resource, such as a pod's log. Raises ResourceMissing if it does not exist."""
         return self._request("GET", path, query=query, accept="*/*", seconds=seconds).data.decode(errors="replace")
 
     def websocket(self, path: str, query: Sequence[tuple[str, str]], *, protocol: str, seconds: float) -> Stream:
-        """Open a stream to `exec` or `portforward` of a pod within `seconds`. The caller closes it.
-
-        Raises KubernetesError.
-        """
-        import websocket  # noqa: PLC0415 - only for etcd in pods
+        """Open a stream to a pod's `exec` or `portforward` endpoint within `seconds`. The caller must close it."""
+        import websocket  # noqa: PLC0415 - websocket-client is needed only for etcd in pods
 
         from etcd_dr.adapters.kubernetes.stream import Stream  # noqa: PLC0415 - imports websocket
 
@@ -241,70 +239,74 @@ class KubernetesApi:
             raise _from_network(error, call=f"GET {path}", subject=self.host) from error
 
     def create(
-        self, path: str, body: Mapping[str, Any] | bytes, *, seconds: Seconds = _SILENCE_SECONDS, **more: Any
+        self, path: str, body: Mapping[str, Any] | bytes, *, seconds: Seconds = _SILENCE_SECONDS, **options: Any
     ) -> Document:
-        """Create an object in the collection at `path`. Raises ResourceConflict when it is there already.
+        """Create an object in the collection at `path`. Raises ResourceConflict if it already exists.
 
-        A body that is written already has a `content_type`; `query` is for the server.
+        `options` can include the `content_type` of an already serialized body, and `query` parameters.
         """
-        return self._ask("POST", path, body=body, seconds=seconds, **more)
+        return self._ask("POST", path, body=body, seconds=seconds, **options)
 
     def replace(
-        self, path: str, body: Mapping[str, Any] | bytes, *, seconds: Seconds = _SILENCE_SECONDS, **more: Any
+        self, path: str, body: Mapping[str, Any] | bytes, *, seconds: Seconds = _SILENCE_SECONDS, **options: Any
     ) -> Document:
-        """Replace an object, as `create`; with a resourceVersion in it, raises ResourceConflict if it is another by now."""
-        return self._ask("PUT", path, body=body, seconds=seconds, **more)
+        """Replace an object. Accepts the same options as `create`.
+
+        Raises ResourceConflict if the body contains an outdated resourceVersion.
+        """
+        return self._ask("PUT", path, body=body, seconds=seconds, **options)
 
     def merge(
         self, path: str, body: Mapping[str, Any], *, seconds: Seconds = _SILENCE_SECONDS, **query: str
     ) -> Document:
-        """Change the named fields only (merge patch); a resourceVersion in it is compared as `replace` does."""
-        kind = "application/merge-patch+json"
-        return self._ask("PATCH", path, query=query, body=body, content_type=kind, seconds=seconds)
+        """Apply a JSON merge patch. Raises ResourceConflict if the patch contains an outdated resourceVersion."""
+        content_type = "application/merge-patch+json"
+        return self._ask("PATCH", path, query=query, body=body, content_type=content_type, seconds=seconds)
 
     def apply(self, path: str, body: Mapping[str, Any], *, owner: str) -> Document:
-        """Make the object have these fields, and take back what `owner` no longer says (server-side apply)."""
-        query, kind = {"fieldManager": owner, "force": "true"}, "application/apply-patch+yaml"  # JSON is YAML
-        return self._ask("PATCH", path, query=query, body=body, content_type=kind, seconds=_SILENCE_SECONDS)
+        """Update an object with server-side apply, which removes the fields that `owner` no longer sets."""
+        query = {"fieldManager": owner, "force": "true"}
+        content_type = "application/apply-patch+yaml"  # JSON is valid YAML
+        return self._ask("PATCH", path, query=query, body=body, content_type=content_type, seconds=_SILENCE_SECONDS)
 
     def delete(self, path: str, *, uid: str | None = None, seconds: Seconds = _SILENCE_SECONDS) -> None:
-        """Delete an object. Raises ResourceMissing when there is none, and ResourceConflict when it has another uid."""
+        """Delete an object. Raises ResourceMissing if it does not exist, and ResourceConflict if its UID differs."""
         self._ask("DELETE", path, body=None if uid is None else {"preconditions": {"uid": uid}}, seconds=seconds)
 
     @contextmanager
     def watch(self, path: str, *, since: str, seconds: int) -> Iterator[Watch]:
-        """Follow a collection from a resourceVersion on, for `seconds` at most; the server ends it in good order.
+        """Watch a collection from the resourceVersion `since`. The server closes the watch after `seconds`.
 
-        Raises HistoryExpired, here or while it is read, when the server no longer has that version.
+        Raises HistoryExpired, on entry or during iteration, if the server no longer has that version.
         """
         query = {"watch": "true", "allowWatchBookmarks": "true", "resourceVersion": since}
         target = f"{path}?{urlencode({**query, 'timeoutSeconds': str(seconds)})}"
         call = f"WATCH {path}"
         subject = self.host
         try:
-            answer = self._send("GET", target, seconds=seconds + _WATCH_SLACK_SECONDS, is_read=False)
-            if answer.status != 200:
-                raise from_answer(answer.status, answer.data, call=call, subject=subject)
+            response = self._send("GET", target, seconds=seconds + _WATCH_SLACK_SECONDS, is_read=False)
+            if response.status != 200:
+                raise from_answer(response.status, response.data, call=call, subject=subject)
         except FAILURES as error:
             raise _from_network(error, call=call, subject=subject) from error
         try:
-            yield Watch(answer, call=call, subject=subject)
+            yield Watch(response, call=call, subject=subject)
         finally:
-            answer.close()
+            response.close()
 
     def _ask(
-        self, method: str, path: str, *, seconds: Seconds, body: Mapping[str, Any] | bytes | None = None, **more: Any
+        self, method: str, path: str, *, seconds: Seconds, body: Mapping[str, Any] | bytes | None = None, **options: Any
     ) -> Document:
         if body is not None and not isinstance(body, bytes):
             body = json.dumps(body).encode()
-        response = self._request(method, path, seconds=seconds, body=body, **more)
+        response = self._request(method, path, seconds=seconds, body=body, **options)
         try:
-            answer = json.loads(response.data)
+            document = json.loads(response.data)
         except ValueError as error:
             raise _not_the_api(error, call=f"{method} {path}", subject=self.host) from error
-        if not isinstance(answer, dict):
+        if not isinstance(document, dict):
             raise _not_the_api("expected a JSON object", call=f"{method} {path}", subject=self.host)
-        return answer
+        return document
 
     def _request(
         self,
@@ -314,41 +316,44 @@ class KubernetesApi:
         seconds: Seconds,
         query: Mapping[str, str] | None = None,
         failures: tuple[int, ...] = (),
-        **more: Any,
+        **options: Any,
     ) -> urllib3.BaseHTTPResponse:
-        """Return the answer, read to its end: a successful one, or with a status of `failures`. Raises KubernetesError."""
+        """Send a request with retries, and return the fully read response.
+
+        Raises KubernetesError unless the status is 2xx or is in `allowed_statuses`.
+        """
         limits = seconds if isinstance(seconds, CallLimits) else CallLimits(seconds, seconds)
-        is_patient = limits is seconds
-        spent = 0.0
-        tries = 0
+        has_call_limits = limits is seconds
+        elapsed = 0.0
+        attempts = 0
         call = f"{method} {path}"
         if query:
             path = f"{path}?{urlencode(query, quote_via=quote)}"
         while True:
-            tries = tries + 1
-            begun = time.monotonic()
+            attempts += 1
+            started_at = time.monotonic()
             cause = None
-            limit = min(limits.silence_seconds, limits.total_seconds - spent)
+            limit = min(limits.silence_seconds, limits.total_seconds - elapsed)
             try:
-                answer = self._send(method, path, seconds=limit, **more)
-                if 200 <= answer.status <= 299 or answer.status in failures:
-                    return answer
-                error = from_answer(answer.status, answer.data, call=call, subject=self.host)
-                wait = _asked_wait(answer)
-                is_slow = answer.status == 504
+                response = self._send(method, path, seconds=limit, **options)
+                if 200 <= response.status <= 299 or response.status in failures:
+                    return response
+                error = from_answer(response.status, response.data, call=call, subject=self.host)
+                wait = _asked_wait(response)
+                is_slow = response.status == 504
             except FAILURES as caught:
                 cause = caught
                 error = _from_network(cause, call=call, subject=self.host)
-                wait = _wait_for_another(method, cause, tries=tries, is_patient=is_patient)
+                wait = _wait_for_another(method, cause, tries=attempts, is_patient=has_call_limits)
                 is_slow = _is_silence(cause)
-            spent += time.monotonic() - begun
-            if wait is None or tries > _RETRIES or spent + wait >= limits.total_seconds:
-                if is_patient and is_slow and (cause is None or self._answers()):
+            elapsed += time.monotonic() - started_at
+            if wait is None or attempts > _RETRIES or elapsed + wait >= limits.total_seconds:
+                if has_call_limits and is_slow and (cause is None or self._answers()):
                     error = _as_slow(error, seconds=limit)
-                asked = wait if cause is None and tries <= _RETRIES else None
-                raise _with_tries(error, tries=tries, seconds=spent, asked_seconds=asked) from cause
+                retry_after = wait if cause is None and attempts <= _RETRIES else None
+                raise _with_tries(error, tries=attempts, seconds=elapsed, asked_seconds=retry_after) from cause
             limits.pause(wait)
-            spent += wait
+            elapsed += wait
 
     def _send(
         self,
@@ -363,27 +368,27 @@ class KubernetesApi:
     ) -> urllib3.BaseHTTPResponse:
         """Send one request and return the response.
 
-        Raises ApiDenied if the credentials are rejected, and `FAILURES`, which `_from_network` converts.
+        Raises ApiDenied if the credentials are rejected. The caller must convert `TRANSPORT_ERRORS`.
         """
 
         def send(transport: Transport, login_headers: dict[str, str]) -> urllib3.BaseHTTPResponse:
             headers = {"Accept": accept, **login_headers}
             if body is not None:
                 headers["Content-Type"] = content_type
-            several: Any = headers
-            if self._acts_as:  # a dict has each header once, and people may act for several groups
-                several = urllib3.HTTPHeaderDict(headers)
+            request_headers: Any = headers
+            if self._acts_as:  # a dict cannot hold repeated Impersonate-Group headers
+                request_headers = urllib3.HTTPHeaderDict(headers)
                 for header, value in self._acts_as:
-                    several.add(header, value)
+                    request_headers.add(header, value)
             response = transport.pool.urlopen(
                 method,
                 transport.request_target(target),
                 body=body,
-                headers=several,
+                headers=request_headers,
                 timeout=urllib3.Timeout(connect=min(_CONNECT_SECONDS, seconds), read=seconds),
                 retries=False,
                 redirect=False,
-                assert_same_host=False,  # behind a proxy it is another one
+                assert_same_host=False,  # the host differs if a proxy is used
                 preload_content=is_read,
             )
             if response.status == 401:
@@ -421,7 +426,7 @@ class KubernetesApi:
             previous.close()
 
     def _answers(self) -> bool:
-        """Whether the server says anything at all, now."""
+        """Return whether the API server currently responds to requests."""
         try:
             return self._send("GET", "/livez", seconds=_CONNECT_SECONDS).status not in (502, 503, 504)
         except ApiDenied:
@@ -437,15 +442,15 @@ def _is_login_rejected(error: Exception) -> bool:
     return _CERTIFICATE_ALERT.search(str(error)) is not None
 
 
-def _asked_wait(answer: urllib3.BaseHTTPResponse) -> float | None:
-    """Return the seconds after which the server wants to be asked again; None where it does not say so."""
-    told = answer.headers.get("Retry-After", "").strip()
-    is_meant = (answer.status == 429 or answer.status >= 500) and _SECONDS.fullmatch(told)
-    return max(0.0, float(told)) if is_meant else None
+def _asked_wait(response: urllib3.BaseHTTPResponse) -> float | None:
+    """Return the retry delay that the server requested, or None if it did not request a retry."""
+    header = response.headers.get("Retry-After", "").strip()
+    should_retry = (response.status == 429 or response.status >= 500) and _SECONDS.fullmatch(header)
+    return max(0.0, float(header)) if should_retry else None
 
 
 def _wait_for_another(method: str, cause: Exception, *, tries: int, is_patient: bool) -> float | None:
-    """Return the seconds after which a request is sent again whose connection broke; None: it is not."""
+    """Return the delay in seconds before retrying after a network error, or None if the request must not be retried."""
     if not _is_broken(cause):
         return None
     if tries == 1:
@@ -454,18 +459,18 @@ def _wait_for_another(method: str, cause: Exception, *, tries: int, is_patient: 
 
 
 def _with_tries(error: KubernetesError, *, tries: int, seconds: float, asked_seconds: float | None) -> KubernetesError:
-    """Return the error with how often and how long it was tried, and the wait that the server asked for beyond the limit."""
-    told = [f"{tries} attempts in {seconds:.0f} s"] if tries > 1 else []
+    """Add the attempt count, the elapsed time and any Retry-After delay that exceeded the timeout to an error."""
+    details = [f"{tries} attempts in {seconds:.0f} s"] if tries > 1 else []
     if asked_seconds is not None:
-        told += [f"Retry-After: {asked_seconds:.0f} s"]
-    if told:
-        error.message += f" ({', '.join(told)})"
+        details += [f"Retry-After: {asked_seconds:.0f} s"]
+    if details:
+        error.message += f" ({', '.join(details)})"
         error.context = {**error.context, "attempts": tries, "duration_seconds": round(seconds, 1)}
     return error
 
 
 class Watch:
-    """The lines of one watch; `stop` may be called from another thread and ends the iteration."""
+    """An iterable of watch events. Another thread can call `stop` to interrupt the iteration."""
 
     def __init__(self, response: urllib3.BaseHTTPResponse, *, call: str, subject: str) -> None:
         self._response = response
@@ -479,23 +484,27 @@ class Watch:
             self._response.shutdown()
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        """Yield changes until the server ends the watch. Raises HistoryExpired, ApiUnreachable, KubernetesError."""
+        """Yield events until the server closes the watch.
+
+        Raises HistoryExpired or another KubernetesError on failure.
+        """
         try:
-            rest = b""
-            # Without a size, each chunk comes as the server sent it, at once.
+            partial_line = b""
+            # Without a chunk size, each chunk is delivered as soon as it arrives.
             for chunk in self._response.stream(None):
-                *lines, rest = (rest + chunk).split(b"\n")
+                *lines, partial_line = (partial_line + chunk).split(b"\n")
                 yield from (self._change(line) for line in lines if line)
         except (urllib3.exceptions.HTTPError, OSError) as error:
-            # A load balancer closes an idle watch, and HTTP/1.1 has no pings. As in client-go (streamwatcher.go), this
-            # is a normal end: the caller starts a new watch from the last version.
+            # Load balancers close idle watches, and HTTP/1.1 has no pings. As in client-go (streamwatcher.go), this is
+            # not an error. The caller starts a new watch from the last version.
             if not self._is_stopped.is_set() and not _is_broken(error):
                 raise _from_network(error, call=self._call, subject=self._subject) from error
 
     def _change(self, line: bytes) -> WatchEvent:
         try:
             event = json.loads(line)
-            kind, document = event["type"], event["object"]
+            kind = event["type"]
+            document = event["object"]
         except (ValueError, TypeError, KeyError) as error:
             raise _not_the_api(error, call=self._call, subject=self._subject) from error
         if kind == "ERROR":
@@ -504,23 +513,23 @@ class Watch:
 
 
 def from_answer(status: int, body: bytes, *, call: str, subject: str) -> KubernetesError:
-    """Return our error for an answer whose status is not a success; a proxy before the API may have written it."""
+    """Convert an HTTP error response to a KubernetesError. The body may be an HTML page from a proxy."""
     try:
-        said = json.loads(body)
+        parsed = json.loads(body)
     except ValueError:
-        said = None
-    document = said if isinstance(said, dict) else {}
+        parsed = None
+    document = parsed if isinstance(parsed, dict) else {}
     message = document.get("message") or _words_of(body)
     return _from_status(status, {**document, "message": message}, call=call, subject=subject)
 
 
 def _from_status(status: int, document: dict[str, Any], *, call: str, subject: str) -> KubernetesError:
-    """Return our error for a Status that the API gave, in an answer or inside a watch."""
-    kind, next_step = _BY_STATUS.get(
-        status, (ApiUnreachable if status == 429 or status >= 500 else KubernetesError, _AGAIN)
-    )
-    return kind(
-        f"{call}: {' '.join(str(document.get('message') or f'HTTP {status}').split())[:_DETAIL_LIMIT]}",
+    """Convert a Kubernetes Status object from a response or a watch event to a KubernetesError."""
+    default_class = ApiUnreachable if status == 429 or status >= 500 else KubernetesError
+    error_class, next_step = _BY_STATUS.get(status, (default_class, _AGAIN))
+    message = " ".join(str(document.get("message") or f"HTTP {status}").split())
+    return error_class(
+        f"{call}: {message[:_DETAIL_LIMIT]}",
         subject=subject,
         next_step=next_step,
         context={"call": call, "status": status, "reason": str(document.get("reason") or "")},
@@ -528,17 +537,17 @@ def _from_status(status: int, document: dict[str, Any], *, call: str, subject: s
 
 
 def _from_network(error: Exception, *, call: str, subject: str) -> ApiUnreachable:
-    """Return our error for a connection that could not be made, broke, or stayed silent for too long."""
-    # Where the library itself asks for a token, a failed TLS handshake has what happened in the reason.
-    words = str(error.reason).replace("\n", ": ") if isinstance(error, ApiException) else str(error).partition("\n")[0]
-    said = words[:_DETAIL_LIMIT] or type(error).__name__
+    """Convert a connection failure or timeout to ApiUnreachable."""
+    # If the TLS handshake fails while the library requests a token, the details are in `reason`.
+    text = str(error.reason).replace("\n", ": ") if isinstance(error, ApiException) else str(error).partition("\n")[0]
+    detail = text[:_DETAIL_LIMIT] or type(error).__name__
     context: dict[str, str | int | float | bool | None] = {"call": call, "kind": type(error).__name__}
-    # A refused connection is a kind of this error in urllib3.
+    # Compare the exact type, because urllib3 reports "connection refused" with a subclass of this error.
     if type(error) is urllib3.exceptions.ConnectTimeoutError or _has_no_route(error):
         context["reason"] = "dropped"
-    elif "CERTIFICATE_VERIFY_FAILED" in said:
+    elif "CERTIFICATE_VERIFY_FAILED" in detail:
         context["reason"] = "certificate"
-    return ApiUnreachable(f"{call}: {said}", subject=subject, next_step=_AGAIN, context=context)
+    return ApiUnreachable(f"{call}: {detail}", subject=subject, next_step=_AGAIN, context=context)
 
 
 def _has_no_route(error: Exception) -> bool:
@@ -548,19 +557,19 @@ def _has_no_route(error: Exception) -> bool:
 
 
 def _as_slow(error: KubernetesError, *, seconds: float) -> ApiSlow:
-    """Return the same error, said of a server that answers others. `seconds`: how long this request was waited for."""
-    told = error.message
+    """Convert an error to ApiSlow. `seconds` is the timeout that the request exceeded."""
+    message = error.message
     if "status" not in error.context:
-        told = (
+        message = (
             f"{error.context['call']}: timed out after {seconds:.0f} s (the API server is responding to other requests)"
         )
-    return ApiSlow(told, subject=error.subject, next_step=_SLOW, context=error.context)
+    return ApiSlow(message, subject=error.subject, next_step=_SLOW, context=error.context)
 
 
-def _not_the_api(why: object, *, call: str, subject: str) -> KubernetesError:
-    """Return our error for an answer that is not JSON: something other than the API answers there."""
+def _not_the_api(detail: object, *, call: str, subject: str) -> KubernetesError:
+    """Build the error for a malformed response, which indicates that the server is not a Kubernetes API server."""
     return KubernetesError(
-        f"{call}: the response is not from a Kubernetes API server: {str(why)[:_DETAIL_LIMIT]}",
+        f"{call}: the response is not from a Kubernetes API server: {str(detail)[:_DETAIL_LIMIT]}",
         subject=subject,
         next_step=hint(
             "Check the server address in the kubeconfig and any proxy in front of the API server. To test the "
@@ -571,21 +580,21 @@ def _not_the_api(why: object, *, call: str, subject: str) -> KubernetesError:
 
 
 def _is_silence(error: Exception) -> bool:
-    """Whether a connection stood, and then nothing came, or was taken, for too long."""
+    """Return whether a read or write timed out on an established connection."""
     return isinstance(error, urllib3.exceptions.ReadTimeoutError) or (
         isinstance(error, urllib3.exceptions.ProtocolError) and isinstance(error.args[-1], TimeoutError)
     )
 
 
 def _is_broken(error: Exception) -> bool:
-    """Whether the other side closed a connection before the whole answer had come."""
-    if isinstance(error, urllib3.exceptions.SSLError):  # without a word of TLS, as some load balancers do
+    """Return whether the peer closed the connection before the response was complete."""
+    if isinstance(error, urllib3.exceptions.SSLError):  # some load balancers disconnect without a TLS shutdown
         return isinstance(error.args[0], ssl.SSLEOFError | ssl.SSLZeroReturnError)
     return isinstance(error, urllib3.exceptions.ProtocolError) and not _is_silence(error)
 
 
 def _words_of(body: bytes) -> str:
-    """Return what a page says that is no Status: its title, where it is HTML."""
+    """Return the title of an HTML error page, or the start of any other body."""
     text = body.decode(errors="replace")
     title = _TITLE.search(text)
     return title[1] if title else text[:_DETAIL_LIMIT]

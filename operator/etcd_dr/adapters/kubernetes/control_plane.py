@@ -1,8 +1,10 @@
-"""One kube-apiserver: is it ready, who leads, does a new pod run, and which nodes wait for what.
+"""Control-plane checks through one kube-apiserver: readiness, leader leases, node status and a test pod.
 
-- A pod needs an account first: without it the API refuses the pod as forbidden, in the words of a missing right.
-- The trial's pod runs the `--version` of kube-apiserver: that image lies on every node of the control plane, so nothing is
-  pulled. It asks for nothing, so it fits on a full node, and it is fit for the strictest of the pod security standards.
+The test pod is created only after its service account exists. Otherwise, the API rejects the pod with an error that is
+indistinguishable from a missing permission.
+
+The pod runs `kube-apiserver --version`, because that image is already on every control-plane node. It requests no
+resources, so it fits on a full node, and it meets the restricted Pod Security Standard.
 """
 
 from __future__ import annotations
@@ -30,16 +32,18 @@ _RAN = ("Running", "Succeeded")
 
 
 class KubeApiServer:
-    """Implements ports.kubernetes.ApiServer."""
+    """An `ApiServer` implementation that queries one kube-apiserver instance."""
 
     def __init__(self, api: KubernetesApi, *, host: str = "") -> None:
         self._api = api
         self._host = host
 
     def unready(self, *, deadline: float) -> tuple[str, ...]:
-        is_ready, told = self._api.check("/readyz", seconds=deadline)
-        failed = tuple(line[3:].partition(" ")[0] for line in told.splitlines() if line.startswith("[-]"))
-        return () if is_ready else failed or ("readyz",)
+        is_ready, output = self._api.check("/readyz", seconds=deadline)
+        failed = tuple(line[3:].partition(" ")[0] for line in output.splitlines() if line.startswith("[-]"))
+        if is_ready:
+            return ()
+        return failed or ("readyz",)
 
     def lead(self, component: str, *, deadline: float) -> Lead | None:
         try:
@@ -50,7 +54,7 @@ class KubeApiServer:
         return Lead(component, holder, _revision(lease)) if holder else None
 
     def end_lead(self, lead: Lead, *, deadline: float) -> bool:
-        # What a leader writes that gives up its lease (client-go, leaderelection, release).
+        # Write the same values as a leader that releases its lease (client-go, leaderelection, release).
         released = {
             "metadata": {"resourceVersion": str(lead.revision)},
             "spec": {"holderIdentity": "", "leaseDurationSeconds": 1},
@@ -65,54 +69,58 @@ class KubeApiServer:
         servers = self._servers(deadline)
         if not servers:
             return (_NOT_SHOWN,)
-        silent = self.silent_nodes(since=since, deadline=deadline)
-        service = self._api.get("/api/v1/namespaces/default/endpoints/kubernetes", seconds=deadline)
-        led_to = {each["ip"] for subset in service.get("subsets") or () for each in subset.get("addresses") or ()}
-        found = []
+        unresponsive_nodes = self.silent_nodes(since=since, deadline=deadline)
+        endpoints = self._api.get("/api/v1/namespaces/default/endpoints/kubernetes", seconds=deadline)
+        endpoint_ips = {
+            endpoint["ip"] for subset in endpoints.get("subsets") or () for endpoint in subset.get("addresses") or ()
+        }
+        problems = []
         for server in servers:
             node = str(server["spec"].get("nodeName") or "")
             address = (server.get("status") or {}).get("hostIP")
-            if node in silent or not self._is_ready(node, deadline):
-                found.append(f"node {node} is not ready")
-            elif address not in led_to:
-                found.append(f"node {node} is not an endpoint of the kubernetes Service")
-        return tuple(found)
+            if node in unresponsive_nodes or not self._is_ready(node, deadline):
+                problems.append(f"node {node} is not ready")
+            elif address not in endpoint_ips:
+                problems.append(f"node {node} is not an endpoint of the kubernetes Service")
+        return tuple(problems)
 
     def silent_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        listed = self._api.get(_LEASES.format("kube-node-lease"), seconds=deadline)
-        return tuple(str(each["metadata"]["name"]) for each in listed.get("items") or () if _revision(each) <= since)
+        listing = self._api.get(_LEASES.format("kube-node-lease"), seconds=deadline)
+        return tuple(
+            str(lease["metadata"]["name"]) for lease in listing.get("items") or () if _revision(lease) <= since
+        )
 
     def closed_webhooks(self, *, deadline: float) -> tuple[ClosedWebhook, ...]:
-        found = []
+        webhooks = []
         for kind in WEBHOOK_KINDS:
-            listed = self._api.get(f"{_WEBHOOKS}/{kind.lower()}s", seconds=deadline)
-            for configuration in listed.get("items") or ():
-                for place, webhook in enumerate(configuration.get("webhooks") or ()):
-                    called = (webhook.get("clientConfig") or {}).get("service")
-                    if webhook.get("failurePolicy") != "Fail" or not called:
+            listing = self._api.get(f"{_WEBHOOKS}/{kind.lower()}s", seconds=deadline)
+            for configuration in listing.get("items") or ():
+                for index, webhook in enumerate(configuration.get("webhooks") or ()):
+                    service_ref = (webhook.get("clientConfig") or {}).get("service")
+                    if webhook.get("failurePolicy") != "Fail" or not service_ref:
                         continue
-                    is_there, leads = self._leads(called, deadline)
-                    if not leads:
+                    exists, has_backend = self._leads(service_ref, deadline)
+                    if not has_backend:
                         name = configuration["metadata"]["name"]
-                        service = f"{called['namespace']}/{called['name']}"
-                        where = {"kind": kind, "configuration": name, "place": place, "service": service}
-                        found.append(ClosedWebhook(**where, is_missing=not is_there))
-        return tuple(found)
+                        service = f"{service_ref['namespace']}/{service_ref['name']}"
+                        fields = {"kind": kind, "configuration": name, "place": index, "service": service}
+                        webhooks.append(ClosedWebhook(**fields, is_missing=not exists))
+        return tuple(webhooks)
 
-    def _leads(self, called: Document, deadline: float) -> tuple[bool, bool]:
-        """Return whether a Service is there, and whether it leads somewhere."""
-        core = f"/api/v1/namespaces/{called['namespace']}"
+    def _leads(self, service_ref: Document, deadline: float) -> tuple[bool, bool]:
+        """Return whether a Service exists and whether it has a backend."""
+        namespace_path = f"/api/v1/namespaces/{service_ref['namespace']}"
         try:
-            service = self._api.get(f"{core}/services/{called['name']}", seconds=deadline)
+            service = self._api.get(f"{namespace_path}/services/{service_ref['name']}", seconds=deadline)
         except ResourceMissing:
             return False, False
         if service["spec"].get("type") == "ExternalName":
             return True, True
         try:
-            found = self._api.get(f"{core}/endpoints/{called['name']}", seconds=deadline)
+            endpoints = self._api.get(f"{namespace_path}/endpoints/{service_ref['name']}", seconds=deadline)
         except ResourceMissing:
             return True, False
-        return True, any(subset.get("addresses") for subset in found.get("subsets") or ())
+        return True, any(subset.get("addresses") for subset in endpoints.get("subsets") or ())
 
     def try_out(self, name: str, *, deadline: float) -> PodTrial:
         pods = f"/api/v1/namespaces/{name}/pods"
@@ -130,8 +138,10 @@ class KubeApiServer:
             if not servers:
                 return PodTrial(_NOT_SHOWN)
             try:
-                beside = [server for server in servers if (server.get("status") or {}).get("hostIP") == self._host]
-                self._ensure(pods, _pod(beside or servers), deadline)
+                on_same_host = [
+                    server for server in servers if (server.get("status") or {}).get("hostIP") == self._host
+                ]
+                self._ensure(pods, _pod(on_same_host or servers), deadline)
             except (ApiDenied, ResourceInvalid) as error:
                 if "is being terminated" in error.message:
                     return PodTrial("the namespace of a previous test pod is still terminating")
@@ -159,29 +169,35 @@ class KubeApiServer:
     def _how_far(self, pod: Document, namespace: str, deadline: float) -> PodTrial:
         node = str(pod["spec"].get("nodeName") or "")
         status = pod.get("status") or {}
-        # The phase of a pod that has ended follows only once the kubelet has taken its sandbox down.
-        states = [each.get("state") or {} for each in status.get("containerStatuses") or () if each["name"] == _POD]
+        # Also check the container state. A finished pod's phase changes only after the kubelet removes its sandbox.
+        states = [
+            container.get("state") or {}
+            for container in status.get("containerStatuses") or ()
+            if container["name"] == _POD
+        ]
         if status.get("phase") in _RAN or any(state.get("terminated", {}).get("exitCode") == 0 for state in states):
             return PodTrial("", node=node)
         if not node:
-            conditions = [each for each in status.get("conditions") or () if each["type"] == "PodScheduled"]
-            told = [str(each.get("message") or "") for each in conditions]
-            return PodTrial(_with("waiting for kube-scheduler to schedule the test pod", told))
+            conditions = [
+                condition for condition in status.get("conditions") or () if condition["type"] == "PodScheduled"
+            ]
+            messages = [str(condition.get("message") or "") for condition in conditions]
+            return PodTrial(_with("waiting for kube-scheduler to schedule the test pod", messages))
         events = self._api.get(f"/api/v1/namespaces/{namespace}/events", seconds=deadline).get("items") or ()
         warnings = [str(event.get("message") or "") for event in events if event.get("type") == "Warning"]
         return PodTrial(_with(f"waiting for the kubelet on {node} to start the test pod", warnings), node=node)
 
     def _servers(self, deadline: float) -> list[Document]:
         selector = "component=kube-apiserver,tier=control-plane"
-        listed = self._api.get("/api/v1/namespaces/kube-system/pods", labelSelector=selector, seconds=deadline)
-        return list(listed.get("items") or ())
+        listing = self._api.get("/api/v1/namespaces/kube-system/pods", labelSelector=selector, seconds=deadline)
+        return list(listing.get("items") or ())
 
     def _is_ready(self, node: str, deadline: float) -> bool:
         try:
-            found = self._api.get(f"/api/v1/nodes/{node}", seconds=deadline)
+            document = self._api.get(f"/api/v1/nodes/{node}", seconds=deadline)
         except ResourceMissing:
             return False
-        return _readiness(found).is_ready
+        return _readiness(document).is_ready
 
     def _ensure(self, path: str, body: Mapping[str, Any], deadline: float) -> None:
         try:
@@ -191,18 +207,18 @@ class KubeApiServer:
 
 
 def open_api_server(access: ApiAccess) -> KubeApiServer:
-    """Return a connection; nothing is sent yet. Raises ConfigError for a kubeconfig that is none."""
+    """Create a client without contacting the server. Raises ConfigError if the kubeconfig is invalid."""
     return KubeApiServer(open_server(access.url, access.kubeconfig), host=urlsplit(access.url).hostname or "")
 
 
-def _with(told: str, more: list[str]) -> str:
-    """Return a text with the last of the reasons that Kubernetes gives, if there is one."""
-    return f"{told} ({one_line(more[-1])[:300]})" if more and more[-1] else told
+def _with(message: str, reasons: list[str]) -> str:
+    """Append the last of `reasons` to a message, unless it is missing or empty."""
+    return f"{message} ({one_line(reasons[-1])[:300]})" if reasons and reasons[-1] else message
 
 
 def _readiness(node: Document) -> NodeReadiness:
     conditions = (node.get("status") or {}).get("conditions") or ()
-    ready: Document = next((each for each in conditions if each["type"] == "Ready"), {})
+    ready: Document = next((condition for condition in conditions if condition["type"] == "Ready"), {})
     reason = one_line(
         str(ready.get("message") or ready.get("reason") or "the kubelet has not posted the node status yet")
     )
@@ -211,21 +227,28 @@ def _readiness(node: Document) -> NodeReadiness:
 
 
 def _waiting(requests: Sequence[Document]) -> tuple[SigningRequest, ...]:
-    """Return those without an answer. A node that got a newer one answered has what it asked for."""
-    told = sorted(requests, key=lambda each: str(each["metadata"].get("creationTimestamp") or ""))
-    waiting: dict[str, SigningRequest] = {}
-    for each in told:
-        name = str(each["metadata"]["name"])
-        signer = str(each["spec"].get("signerName") or "")
-        requester = str(each["spec"].get("username") or "")
-        if not (each.get("status") or {}).get("conditions"):
-            since = parse_time(each["metadata"].get("creationTimestamp"))
-            waiting[name] = SigningRequest(name=name, signer=signer, requester=requester, since=since)
+    """Return the pending certificate signing requests.
+
+    A node's request is omitted if a newer request from that node to the same signer has been approved or denied.
+    """
+    oldest_first = sorted(requests, key=lambda request: str(request["metadata"].get("creationTimestamp") or ""))
+    pending: dict[str, SigningRequest] = {}
+    for request in oldest_first:
+        name = str(request["metadata"]["name"])
+        signer = str(request["spec"].get("signerName") or "")
+        requester = str(request["spec"].get("username") or "")
+        if not (request.get("status") or {}).get("conditions"):
+            since = parse_time(request["metadata"].get("creationTimestamp"))
+            pending[name] = SigningRequest(name=name, signer=signer, requester=requester, since=since)
         elif requester.startswith("system:node:"):
-            same = [old for old, it in waiting.items() if (it.signer, it.requester) == (signer, requester)]
-            for old in same:
-                del waiting[old]
-    return tuple(waiting.values())
+            superseded = [
+                old_name
+                for old_name, old_request in pending.items()
+                if (old_request.signer, old_request.requester) == (signer, requester)
+            ]
+            for old_name in superseded:
+                del pending[old_name]
+    return tuple(pending.values())
 
 
 def _revision(document: Document) -> int:
@@ -236,7 +259,7 @@ def _pod(servers: list[Document]) -> Document:
     container = servers[0]["spec"]["containers"][0]
     program = next(iter(container.get("command") or ()), "kube-apiserver")
     nodes = sorted({str(server["spec"]["nodeName"]) for server in servers if server["spec"].get("nodeName")})
-    # Terms are alternatives, and a field takes one value (NodeSelectorTerm).
+    # The terms are ORed, and each field selector accepts only one value (NodeSelectorTerm).
     terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]} for node in nodes]
     return {
         "metadata": {"name": _POD},

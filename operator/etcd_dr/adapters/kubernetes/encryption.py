@@ -1,12 +1,12 @@
-"""Values that the API server encrypted before it gave them to etcd, opened with its EncryptionConfiguration.
+"""Decryption of values that kube-apiserver encrypted at rest, using its EncryptionConfiguration.
 
-- A value begins with `k8s:enc:PROVIDER:v1:KEYNAME:`. Names may hold colons, and so may the data behind them: as in the
-  API server, a key is tried where its whole name stands there. Several keys may have one name: each is tried.
-- aescbc: 16 bytes IV, PKCS#7. aesgcm: 12 bytes nonce, and the whole etcd key as additional data. secretbox: 24 bytes
-  nonce, XSalsa20 with Poly1305 (apiserver, storage/value/encrypt).
-- With kms the key is in another program. Such objects are listed by their names and stay closed.
-- The file is read as kube-apiserver reads it: JSON, else the first document of YAML, in which a name is the text that
-  stands there, whatever it looks like. Go's base64 passes over line ends.
+- An encrypted value starts with `k8s:enc:PROVIDER:v1:KEYNAME:`. Both the key name and the data can contain colons, and
+  key names need not be unique. As in kube-apiserver, every key whose prefix matches is tried.
+- aescbc uses a 16-byte IV and PKCS#7 padding. aesgcm uses a 12-byte nonce and the full etcd key as additional data.
+  secretbox uses a 24-byte nonce and XSalsa20-Poly1305 (apiserver, storage/value/encrypt).
+- KMS keys are stored in an external service, so those objects can be listed but not decrypted.
+- The file is parsed as in kube-apiserver: as JSON, or else as the first YAML document. Key names are always strings,
+  and line breaks in base64 are ignored.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 
 _VALUES = (b"k8s\0", b"{", b"\xd9\xd9\xf7")
-"""How a value in clear begins: protobuf, JSON, CBOR."""
+"""The first bytes of an unencrypted value in protobuf, JSON and CBOR format."""
 _SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 
 OnClosed = Callable[[StoredObject, EtcdDrError], object]
-"""Is told of an object that stays closed, and why."""
+"""A callback that receives an object that cannot be decrypted, and the error."""
 
 
 class Key(NamedTuple):
-    """A key of the file. `secret` is secret."""
+    """A key from an EncryptionConfiguration. Never log or print `secret`."""
 
     provider: str
     name: str
@@ -50,74 +50,80 @@ class Key(NamedTuple):
 
     @property
     def prefix(self) -> bytes:
-        """What a value that was encrypted with it begins with."""
+        """The prefix of values that are encrypted with this key."""
         return f"k8s:enc:{self.provider}:v1:{self.name}:".encode(errors="replace")
 
 
 class SealedValues:
-    """Implements ports.kubernetes.ValueKeys for one file, `subject`. `on_closed` is told of each that needs a key of a file and stays
-    closed."""
+    """A `ValueKeys` implementation that decrypts values with the keys of one EncryptionConfiguration.
+
+    `subject` identifies the file in errors. `on_failure` is called for each object whose key is missing or wrong.
+    """
 
     def __init__(self, keys: Iterable[Key], *, subject: str, on_closed: OnClosed | None = None) -> None:
-        # The longest name first: `a` may be the name of one key, and `a:b` that of another.
+        # Try the longest prefix first, because one key may be called `a` and another `a:b`.
         self._keys = sorted(((key.prefix, key) for key in keys), key=lambda pair: -len(pair[0]))
         self._subject = subject
         self._on_closed = on_closed
 
     def open(self, key: bytes, value: bytes) -> bytes:
-        """Return the value of an etcd key in clear. One that no key opens comes back as it is, as one in clear does."""
+        """Decrypt the value of an etcd key. Return it unchanged if it is unencrypted or cannot be decrypted."""
         if not value.startswith(SEALED):
             return value
-        for prefix, each in self._keys:
+        for prefix, encryption_key in self._keys:
             if value.startswith(prefix):
                 try:
-                    return _OPENERS[each.provider](each.secret, value[len(prefix) :], key)
+                    return _OPENERS[encryption_key.provider](encryption_key.secret, value[len(prefix) :], key)
                 except (InvalidTag, ValueError):
                     continue
-        if self._on_closed is not None and (found := read_object(key, value)) is not None:
-            self._on_closed(found, self._why_closed(found, value))
+        if self._on_closed is not None and (stored_object := read_object(key, value)) is not None:
+            self._on_closed(stored_object, self._why_closed(stored_object, value))
         return value
 
     def has_name_of(self, value: bytes) -> bool:
-        """Whether the file has a key of the name that an encrypted value tells."""
+        """Return whether a configured key matches the provider and key name in the value's prefix."""
         return any(value.startswith(prefix) for prefix, _ in self._keys)
 
-    def _why_closed(self, found: StoredObject, value: bytes) -> EtcdDrError:
-        what = f"{found.identity} in namespace {found.namespace}" if found.namespace else str(found.identity)
+    def _why_closed(self, stored_object: StoredObject, value: bytes) -> EtcdDrError:
+        description = (
+            f"{stored_object.identity} in namespace {stored_object.namespace}"
+            if stored_object.namespace
+            else str(stored_object.identity)
+        )
         next_step = "Specify the EncryptionConfiguration file that kube-apiserver used when the object was written."
         if self.has_name_of(value):
-            why = (
-                f"cannot decrypt {what}: wrong secret for key {found.encrypted} in the EncryptionConfiguration, or "
+            message = (
+                f"cannot decrypt {description}: wrong secret for key {stored_object.encrypted} in the EncryptionConfiguration, or "
                 "the stored value is damaged"
             )
-            return DecryptionFailed(why, subject=self._subject, next_step=next_step)
+            return DecryptionFailed(message, subject=self._subject, next_step=next_step)
         return ConfigError(
-            f"cannot decrypt {what}: the EncryptionConfiguration does not contain key {found.encrypted}",
+            f"cannot decrypt {description}: the EncryptionConfiguration does not contain key {stored_object.encrypted}",
             subject=self._subject,
             next_step=next_step,
         )
 
 
-def _aescbc(secret: bytes, sealed: bytes, _key: bytes) -> bytes:
-    cipher = Cipher(AES(secret), CBC(sealed[:16])).decryptor()
-    padded = cipher.update(sealed[16:]) + cipher.finalize()
+def _aescbc(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
+    cipher = Cipher(AES(secret), CBC(ciphertext[:16])).decryptor()
+    padded = cipher.update(ciphertext[16:]) + cipher.finalize()
     unpadder = PKCS7(128).unpadder()
     value = unpadder.update(padded) + unpadder.finalize()
-    if not value.startswith(_VALUES):  # one wrong key of 256 leaves a padding that looks right
+    if not value.startswith(_VALUES):  # about 1 in 256 wrong keys produces valid padding
         raise ValueError("the decrypted data is not a Kubernetes object")
     return value
 
 
-def _aesgcm(secret: bytes, sealed: bytes, key: bytes) -> bytes:
-    return AESGCM(secret).decrypt(sealed[:12], sealed[12:], key)
+def _aesgcm(secret: bytes, ciphertext: bytes, key: bytes) -> bytes:
+    return AESGCM(secret).decrypt(ciphertext[:12], ciphertext[12:], key)
 
 
-def _secretbox(secret: bytes, sealed: bytes, _key: bytes) -> bytes:
-    from nacl.exceptions import CryptoError  # noqa: PLC0415 - for this provider alone
+def _secretbox(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
+    from nacl.exceptions import CryptoError  # noqa: PLC0415 - only this provider needs PyNaCl
     from nacl.secret import SecretBox  # noqa: PLC0415
 
     try:
-        return SecretBox(secret).decrypt(sealed)
+        return SecretBox(secret).decrypt(ciphertext)
     except CryptoError as error:
         raise ValueError(str(error)) from error
 
@@ -130,14 +136,17 @@ _OPENERS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
 
 
 class _AsWritten(yaml.SafeLoader):
-    """Leaves every plain word as it stands there: a key may be called 2026-03-09, 007, null or yes."""
+    """A YAML loader that keeps plain scalars as strings, because a key may be called 2026-03-09, 007, null or yes."""
 
 
 _AsWritten.yaml_implicit_resolvers = {"<": [("tag:yaml.org,2002:merge", re.compile("^<<$"))]}
 
 
 def read_encryption_config(path: Path, *, on_closed: OnClosed | None = None) -> SealedValues:
-    """Return what opens values. Raises FileUnreadable, and ConfigError for what is no EncryptionConfiguration or has no key."""
+    """Read an EncryptionConfiguration file and return a decryptor for its keys.
+
+    Raises FileUnreadable if the file cannot be read, and ConfigError if it is invalid or contains no keys.
+    """
     body = read_named(
         path, next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
     )
@@ -148,21 +157,21 @@ def read_encryption_config(path: Path, *, on_closed: OnClosed | None = None) -> 
 
 
 def read_keys(body: bytes, subject: str) -> SealedValues:
-    """Implements ports.kubernetes.ReadKeys."""
+    """Return a decryptor for the content of an EncryptionConfiguration. Implements `ReadKeys`."""
     return SealedValues(parse_encryption_config(body, subject=subject), subject=subject)
 
 
 def parse_encryption_config(body: bytes, *, subject: str) -> tuple[Key, ...]:
-    """Return the keys in an EncryptionConfiguration; none where only a kms has them, or nothing is encrypted.
+    """Return the keys in an EncryptionConfiguration. The result is empty if it uses only KMS or no encryption.
 
-    Raises ConfigError for what is no such file, and for a key that is none.
+    Raises ConfigError if the document or one of its keys is invalid.
     """
-    said = _document(body, subject)
-    if not isinstance(said, dict) or not isinstance(said.get("resources"), list):
+    document = _document(body, subject)
+    if not isinstance(document, dict) or not isinstance(document.get("resources"), list):
         raise _no_config(subject, "invalid EncryptionConfiguration: the resources list is missing")
     return tuple(
         Key(provider, str(key.get("name") or ""), _secret(subject, provider, key))
-        for provider, key in _said_keys(said["resources"])
+        for provider, key in _said_keys(document["resources"])
     )
 
 
@@ -177,9 +186,10 @@ def _document(body: bytes, subject: str) -> Any:
         except yaml.YAMLError:
             if b"\t" not in body:
                 raise
-            return next(yaml.load_all(body.replace(b"\t", b" "), _AsWritten), None)  # Go takes one after a colon
+            # Unlike PyYAML, Go's parser accepts a tab after a colon.
+            return next(yaml.load_all(body.replace(b"\t", b" "), _AsWritten), None)
     except (ValueError, TypeError, AttributeError, LookupError, RecursionError, yaml.YAMLError) as error:
-        # The parser has errors of its own for some, and trips over others, such as `!!timestamp now`.
+        # PyYAML raises built-in exceptions for some invalid input, such as `!!timestamp now`.
         raise _no_config(subject, "invalid EncryptionConfiguration: the file is not valid YAML") from error
 
 
@@ -190,9 +200,9 @@ def _said_keys(resources: list[Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
                 yield from ((provider, key) for key in _mappings_in(entry.get(provider), "keys"))
 
 
-def _mappings_in(said: Any, name: str) -> list[Mapping[str, Any]]:
-    listed = said.get(name) if isinstance(said, dict) else None
-    return [each for each in listed if isinstance(each, dict)] if isinstance(listed, list) else []
+def _mappings_in(document: Any, name: str) -> list[Mapping[str, Any]]:
+    items = document.get(name) if isinstance(document, dict) else None
+    return [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
 
 
 def _secret(subject: str, provider: str, key: Mapping[str, Any]) -> bytes:
@@ -209,9 +219,9 @@ def _secret(subject: str, provider: str, key: Mapping[str, Any]) -> bytes:
     return secret
 
 
-def _no_config(subject: str, why: str) -> ConfigError:
+def _no_config(subject: str, message: str) -> ConfigError:
     return ConfigError(
-        why,
+        message,
         subject=subject,
         next_step="Specify the file that kube-apiserver uses for --encryption-provider-config, such as "
         "/etc/kubernetes/enc/enc.yaml.",

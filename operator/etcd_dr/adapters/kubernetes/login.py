@@ -1,10 +1,10 @@
-"""Where the API is, and who we are there, says a kubeconfig, or the service account of the pod.
+"""Creation of Kubernetes API clients from a kubeconfig or the pod's service account.
 
-- A kubeconfig counts as kubectl reads it. The library passes over `as:`, and goes on as nobody when a login plug-in fails;
-  both are made good here.
-- The token of a pod is read anew every minute, because it is replaced while we run.
-- The client loads the kubeconfig again if its credentials expire or are rejected. The context and the server stay the
-  same, even if the user has switched to another cluster in the meantime.
+- A kubeconfig is interpreted as in kubectl. The kubernetes library ignores `as:` and continues anonymously if a
+  credential plugin fails, so this module handles both cases itself.
+- The service account token is reread every minute, because it is rotated while the process runs.
+- The client reloads the kubeconfig if its credentials expire or are rejected. The context and the server stay the same,
+  even if the user has switched to another cluster in the meantime.
 """
 
 from __future__ import annotations
@@ -50,26 +50,26 @@ def open_api(
     namespace: str | None = None,
     impersonates: Impersonation | None = None,
 ) -> KubernetesApi:
-    """Return a client from a kubeconfig file, or from the pod's service account when none is named.
+    """Create a client from a kubeconfig, or from the pod's service account if `kubeconfig` is None.
 
-    `kubeconfig` may be several files with colons, as KUBECONFIG has them. Nothing is sent yet. Raises ConfigError when
-    neither says where the API is, and ApiDenied when the login plug-in of the file gives no credentials.
+    Like KUBECONFIG, `kubeconfig` can be a colon-separated list of files. The server is not contacted. Raises
+    ConfigError if the configuration cannot be loaded, and ApiDenied if the credential plugin returns no credentials.
     """
     if kubeconfig is None:
         login = _load_service_account()
-        of_pod = _NAMESPACE_OF_POD.read_text().strip() if _NAMESPACE_OF_POD.exists() else "default"
+        pod_namespace = _NAMESPACE_OF_POD.read_text().strip() if _NAMESPACE_OF_POD.exists() else "default"
         log_in = partial(_reload, _load_service_account, login.configuration.host)
-        return KubernetesApi(login, namespace=namespace or of_pod, log_in=log_in)
+        return KubernetesApi(login, namespace=namespace or pod_namespace, log_in=log_in)
     with _understood(str(kubeconfig), _NAME_ANOTHER):
-        said = _Said.read(str(kubeconfig), context)
-    load = partial(_load_kubeconfig, str(kubeconfig), said)
+        selected = _Said.read(str(kubeconfig), context)
+    load = partial(_load_kubeconfig, str(kubeconfig), selected)
     login = load()
-    person = impersonates or said.impersonation
+    impersonation = impersonates or selected.impersonation
     return KubernetesApi(
         login,
-        namespace=namespace or said.namespace,
-        acts_as=tuple(person.headers()),
-        cluster=said.cluster,
+        namespace=namespace or selected.namespace,
+        acts_as=tuple(impersonation.headers()),
+        cluster=selected.cluster,
         log_in=partial(_reload, load, login.configuration.host),
     )
 
@@ -82,10 +82,10 @@ def _load_service_account() -> Login:
 
 
 def _load_kubeconfig(files: str, selected: _Said) -> Login:
-    """Read the files and run the credential plug-in, if there is one. Raises ConfigError and ApiDenied."""
+    """Load the kubeconfig files and run any credential plugin. Raises ConfigError or ApiDenied on failure."""
     configuration = Configuration()
-    complaints = _Complaints()
-    with _understood(files, _NAME_ANOTHER), complaints:
+    logged_errors = _Complaints()
+    with _understood(files, _NAME_ANOTHER), logged_errors:
         merged = KubeConfigMerger(files).config  # type: ignore[no-untyped-call]  # has no types
         if merged is None:
             raise ConfigException("no configuration found")
@@ -95,7 +95,7 @@ def _load_kubeconfig(files: str, selected: _Said) -> Login:
             configuration.no_proxy = ""  # in kubectl, NO_PROXY does not apply to proxy-url
         elif is_loopback_server(configuration.host):
             configuration.proxy = None
-    _check_login(configuration, selected, complaints, subject=files)
+    _check_login(configuration, selected, logged_errors, subject=files)
     if not selected.plugin:
         return Login(configuration)
     # The library renews only tokens, and it runs the plug-in for every request in the last five minutes of a token.
@@ -114,7 +114,7 @@ def _reload(load: Callable[[], Login], server: str) -> Login | None:
 
 @dataclass(frozen=True, slots=True)
 class Impersonation:
-    """For whom requests are made, as kubectl's --as and --as-group; an empty `user`: for oneself."""
+    """The identity to impersonate, as with kubectl's --as and --as-group. The defaults disable impersonation."""
 
     user: str = ""
     groups: tuple[str, ...] = ()
@@ -133,7 +133,7 @@ class Impersonation:
 
 @dataclass(frozen=True, slots=True)
 class _Said:
-    """What a kubeconfig says beside what the library takes from it."""
+    """The settings of the selected kubeconfig context that the kubernetes library does not provide."""
 
     context: str | None
     cluster: str
@@ -143,13 +143,13 @@ class _Said:
 
     @classmethod
     def read(cls, files: str, context: str | None) -> _Said:
-        # Of several files the first one counts that has a name. For the current context the library takes the last one.
+        # As in kubectl, the first file that defines an entry wins. The library would use the last current-context.
         paths = [Path(file).expanduser() for file in files.split(os.pathsep) if file]
         configs = [yaml.safe_load(path.read_bytes()) or {} for path in paths if path.exists()]
-        context = context or next((name for each in configs if (name := each.get("current-context"))), None)
-        chosen = _named(configs, "contexts", context).get("context") or {}
-        user = _named(configs, "users", chosen.get("user")).get("user") or {}
-        acts_as = Impersonation(
+        context = context or next((name for config in configs if (name := config.get("current-context"))), None)
+        context_entry = _named(configs, "contexts", context).get("context") or {}
+        user = _named(configs, "users", context_entry.get("user")).get("user") or {}
+        impersonation = Impersonation(
             str(user.get("as") or ""),
             tuple(user.get("as-groups") or ()),
             str(user.get("as-uid") or ""),
@@ -157,16 +157,20 @@ class _Said:
         )
         plugin = str((user.get("exec") or {}).get("command") or "")
         return cls(
-            context, str(chosen.get("cluster") or ""), str(chosen.get("namespace") or "default"), acts_as, plugin
+            context,
+            str(context_entry.get("cluster") or ""),
+            str(context_entry.get("namespace") or "default"),
+            impersonation,
+            plugin,
         )
 
 
 def _named(configs: Sequence[Mapping[str, Any]], section: str, name: object) -> Mapping[str, Any]:
-    return next((each for config in configs for each in config.get(section) or () if each.get("name") == name), {})
+    return next((entry for config in configs for entry in config.get(section) or () if entry.get("name") == name), {})
 
 
 class _Complaints(logging.Handler):
-    """What the library only logs while it reads a kubeconfig: without this, a failed login goes on as nobody."""
+    """Collects the errors that the kubernetes library logs instead of raising, such as credential plugin failures."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -183,23 +187,23 @@ class _Complaints(logging.Handler):
         logging.getLogger().removeHandler(self)
 
 
-def _check_login(configuration: Configuration, said: _Said, complaints: _Complaints, *, subject: str) -> None:
-    # Releases of the library call the key `authorization` or `BearerToken`.
-    if said.plugin and not any(configuration.api_key.values()) and not configuration.cert_file:
-        # At a terminal the plug-in has told people itself, and the library trips over that.
-        told = [each for each in complaints.told if "NoneType" not in each]
-        why = f": {'; '.join(told)}" if told else ""
+def _check_login(configuration: Configuration, selected: _Said, logged_errors: _Complaints, *, subject: str) -> None:
+    # Depending on the library version, the key is `authorization` or `BearerToken`.
+    if selected.plugin and not any(configuration.api_key.values()) and not configuration.cert_file:
+        # On a terminal, the plugin prints its own error, and the library then logs an unhelpful NoneType error.
+        messages = [message for message in logged_errors.told if "NoneType" not in message]
+        detail = f": {'; '.join(messages)}" if messages else ""
         raise ApiDenied(
-            f"the credential plugin {said.plugin} returned no credentials{why}"[:_PLUGIN_TEXT_LIMIT],
+            f"the credential plugin {selected.plugin} returned no credentials{detail}"[:_PLUGIN_TEXT_LIMIT],
             subject=subject,
             next_step=hint("Log in to the cluster, then check your credentials:", ShellCommand("kubectl auth whoami")),
         )
 
 
 def open_server(url: str, kubeconfig: bytes) -> KubernetesApi:
-    """Return a client for the server at `url`, with the rights and the authority of a kubeconfig that leads elsewhere.
+    """Create a client that uses a kubeconfig's credentials and CA but connects to the server at `url`.
 
-    Nothing is sent yet. Raises ConfigError for what is no kubeconfig.
+    The server is not contacted. Raises ConfigError if the kubeconfig is invalid.
     """
     configuration = Configuration()
     with _understood(
@@ -218,8 +222,8 @@ def _understood(subject: str, next_step: str) -> Iterator[None]:
     try:
         yield
     except (ConfigException, OSError, ValueError, TypeError, AttributeError, LookupError, yaml.YAMLError) as error:
-        # The library takes a file for a kubeconfig until it trips over it; only its own texts are fit for people.
-        why = str(error) if isinstance(error, ConfigException | OSError) else "invalid kubeconfig"
+        # The library does not validate the file. Only ConfigException and OSError have messages that help the user.
+        detail = str(error) if isinstance(error, ConfigException | OSError) else "invalid kubeconfig"
         raise ConfigError(
-            f"cannot load the Kubernetes client configuration: {why}", subject=subject, next_step=next_step
+            f"cannot load the Kubernetes client configuration: {detail}", subject=subject, next_step=next_step
         ) from error

@@ -1,11 +1,12 @@
-"""How the members of a StatefulSet are asked: at the URLs of its template, with what its Secrets hold, and by which way.
+"""Discovery of the URLs, credentials and network routes of etcd members that run in a StatefulSet.
 
-- What a person has said counts, and no Secret is read for it. What is read stays in memory.
-- The set is read when it is first needed, and again in the background once that is a while ago: a rotated Secret and a
-  scaled set are followed, and no question waits for the API twice. While the API is away, what was known holds.
-- A member's name may lead nowhere from here, or to a set of the same name in another cluster. So it is dialled only from
-  a pod of its cluster, or once it was seen to lead to its pod's address. Else connections go through the API server.
-- Nothing is raised until a connection is made. While no member is known, the set's own name stands for all of them.
+- Explicit settings take precedence, and no Secret is read for them. Discovered credentials stay in memory.
+- The StatefulSet is read on first use and then refreshed in the background to pick up Secret rotation and scaling. Only
+  the first call waits for the API. The last result stays in use while the API is unavailable.
+- From this machine, a member's hostname may not resolve, or may resolve to another cluster. It is used directly only
+  from inside the cluster, or after it has resolved to the pod's IP address. Other connections use a port-forward.
+- Discovery errors are not raised until a connection is opened. While no member is known, the StatefulSet's name serves
+  as a placeholder endpoint.
 """
 
 from __future__ import annotations
@@ -34,25 +35,28 @@ from etcd_dr.hints import ShellCommand, hint
 
 _FRESH_SECONDS = 15.0
 _NEAR_SECONDS = 1.0
-_FORWARD_TAKES = timedelta(seconds=8)  # at most: three handshakes in a row, with the API server, the kubelet and etcd
+_FORWARD_TAKES = timedelta(seconds=8)  # three handshakes: API server, kubelet and etcd
 _MOST_NAMED = 20
 _made = threading.Lock()
 
 
-def members_of(said: EtcdInPods) -> SetMembers:
-    """Return what this process knows of a set: all who ask its members share it."""
+def members_of(configured: EtcdInPods) -> SetMembers:
+    """Return the cached member state for a StatefulSet. All callers in this process share it."""
     with _made:
-        return _members_of(said)
+        return _members_of(configured)
 
 
 @cache
-def _members_of(said: EtcdInPods) -> SetMembers:
-    return SetMembers(said)
+def _members_of(configured: EtcdInPods) -> SetMembers:
+    return SetMembers(configured)
 
 
 @dataclass(frozen=True)
 class _Known:
-    """What one reading has brought. `etcd` is that of the first pod; `hosts` has the pod of each name and address."""
+    """The result of reading a StatefulSet.
+
+    `etcd` describes the first pod. `hosts` maps hostnames and IP addresses to pod names.
+    """
 
     section: EtcdSection
     fault: ConfigError | MemberNotAsked | None = None
@@ -61,7 +65,7 @@ class _Known:
 
 
 class SetMembers:
-    """The members of one set, for any thread. It is read when this is made."""
+    """A thread-safe view of the etcd members in a StatefulSet. The constructor reads the StatefulSet."""
 
     def __init__(self, said: EtcdInPods, *, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._said = said
@@ -76,11 +80,15 @@ class SetMembers:
         return self._known().section.endpoints or (f"statefulset/{self._said.pods.statefulset}",)
 
     def section(self) -> EtcdSection:
-        """Return the settings with what the set adds. Raises ConfigError, MemberNotAsked."""
-        known = self._known()
-        if (fault := known.fault) is not None:  # a new one: each raise would lengthen the traceback of the old
+        """Return the settings, including discovered values.
+
+        Raises ConfigError or MemberNotAsked if discovery failed.
+        """
+        discovery = self._known()
+        if (fault := discovery.fault) is not None:
+            # Raise a copy, because raising the cached error repeatedly would keep extending its traceback.
             raise type(fault)(fault.message, subject=fault.subject, next_step=fault.next_step)
-        return known.section
+        return discovery.section
 
     @property
     def is_forwarded(self) -> bool:
@@ -93,35 +101,43 @@ class SetMembers:
         return any(self.locate(parse_endpoint(url)).tunnel is not None for url in urls)
 
     def need_set(self) -> None:
-        """Raise ConfigError or MemberNotAsked where not even the members' names are known."""
+        """Raise ConfigError or MemberNotAsked if discovery failed before it found the member names."""
         if self._last.etcd is None:
             self.section()
 
     def locate(self, endpoint: Endpoint) -> Endpoint:
-        """Return an endpoint with the way to its pod; as it is, where it names none."""
-        known = self._last
+        """Add the alias or port-forward needed to reach an endpoint's pod. Other endpoints are returned unchanged."""
+        discovery = self._last
         host = place_of(endpoint.url)[0]
-        if known.etcd is None or (pod := known.hosts.get(host) or known.etcd.pod_named_by(host)) is None:
+        if discovery.etcd is None or (pod := discovery.hosts.get(host) or discovery.etcd.pod_named_by(host)) is None:
             return endpoint
-        etcd = replace(known.etcd, pod=pod)
+        etcd = replace(discovery.etcd, pod=pod)
         if self._is_near:
-            is_short = host in (pod, etcd.names[-1])  # it holds in the set's own namespace only
+            is_short = host in (pod, etcd.names[-1])  # resolves only in the StatefulSet's namespace
             return replace(endpoint, alias=etcd.names[0]) if is_short else endpoint
         container = etcd.statefulset.container["name"]
-        is_deaf = etcd.is_deaf_to_forwards(endpoint.port)
-        tunnel = PortForward(self._api, pod, endpoint.port, url=endpoint.url, container=container, is_deaf=is_deaf)
+        is_loopback_closed = etcd.is_deaf_to_forwards(endpoint.port)
+        tunnel = PortForward(
+            self._api, pod, endpoint.port, url=endpoint.url, container=container, is_deaf=is_loopback_closed
+        )
         return replace(endpoint, tunnel=tunnel)
 
     def read(self) -> None:
-        """Read the set anew. Where that fails, what was known stays, or what was said if that is enough."""
-        self._read_at, said = self._monotonic(), self._said
+        """Read the StatefulSet again.
+
+        On failure, keep the previous result, or fall back to the explicit settings if they are sufficient.
+        """
+        self._read_at = self._monotonic()
+        configured = self._said
         try:
-            found = self._find()
+            discovery = self._find()
         except (KubernetesError, ConfigError) as error:
-            is_enough = said.endpoints and (said.cacert or said.trusts_anyone or not _uses_tls(said.endpoints))
-            found = _Known(said, None if is_enough else self._told(error))
-        if self._last.etcd is None or self._last.fault is not None or (found.etcd and found.fault is None):
-            self._last = found
+            is_sufficient = configured.endpoints and (
+                configured.cacert or configured.trusts_anyone or not _uses_tls(configured.endpoints)
+            )
+            discovery = _Known(configured, None if is_sufficient else self._told(error))
+        if self._last.etcd is None or self._last.fault is not None or (discovery.etcd and discovery.fault is None):
+            self._last = discovery
 
     @cached_property
     def _api(self) -> StatefulSetApi:
@@ -135,6 +151,8 @@ class SetMembers:
             raise
 
     def _known(self) -> _Known:
+        """Return the cached result, and start a background refresh if it is stale."""
+
         def read() -> None:
             try:
                 self.read()
@@ -146,25 +164,30 @@ class SetMembers:
         return self._last
 
     def _find(self) -> _Known:
-        """Raises KubernetesError, and ConfigError where there is no such set."""
+        """Discover the members. Raises KubernetesError, or ConfigError if the StatefulSet does not exist."""
         api = self._api
-        said = self._said
+        configured = self._said
         files = ClientFiles(self._api)
         self._is_near |= api.is_inside
         report = api.report(with_volumes=False)
         if report.statefulset is None and self._last.etcd is not None:
-            return self._last  # what comes back will be as it was
+            return self._last  # assume that it will be recreated with the same settings
         if report.statefulset is None or not report.statefulset.replicas:
             report = api.report()
         statefulset = report.statefulset or _left_of(api, report)
-        etcds = [_etcd_in(statefulset, pod, report, files) for pod in report.members or [statefulset.pod_name(0)]]
-        self._is_near = self._is_near or _leads_to_its_pod(etcds, report)
-        urls, name = (said.endpoints, None) if said.endpoints else _urls(etcds, files)
-        added: dict[str, object] = {"endpoints": urls, "server_name": said.server_name or name}
-        if not self._is_near and "dial_timeout" not in said.model_fields_set:
-            added["dial_timeout"] = _FORWARD_TAKES
+        members = [_etcd_in(statefulset, pod, report, files) for pod in report.members or [statefulset.pod_name(0)]]
+        self._is_near = self._is_near or _leads_to_its_pod(members, report)
+
+        if configured.endpoints:
+            urls = configured.endpoints
+            server_name = None
+        else:
+            urls, server_name = _urls(members, files)
+        overrides: dict[str, object] = {"endpoints": urls, "server_name": configured.server_name or server_name}
+        if not self._is_near and "dial_timeout" not in configured.model_fields_set:
+            overrides["dial_timeout"] = _FORWARD_TAKES
         try:
-            added = added | self._credentials(etcds[0], files, uses_tls=_uses_tls(urls))
+            overrides = overrides | self._credentials(members[0], files, uses_tls=_uses_tls(urls))
             fault = None
         except ApiDenied as error:
             fault = ConfigError(
@@ -173,25 +196,31 @@ class SetMembers:
                 next_step="Request read access to the Secret, or specify your own credentials with --cacert, "
                 "--cert, --key and --user.",
             )
-        return _Known(said.model_copy(update=added), fault, etcds[0], dict(_hosts(etcds, report)))
+        return _Known(configured.model_copy(update=overrides), fault, members[0], dict(_hosts(members, report)))
 
     def _credentials(self, etcd: PodEtcd, files: ClientFiles, *, uses_tls: bool) -> dict[str, object]:
-        """Return what was not said. Whoever names a certificate may be a user by it, and gets no login unasked.
+        """Return the credentials, with unset values filled in from the pods' Secrets.
 
-        What is gone stays as it was known: members that run have not forgotten a Secret that was deleted.
+        An explicit client certificate may identify an etcd user, so a password is then added only if a username is set.
+        Previous values are kept if a Secret is deleted, because running members still accept them.
         """
-        said = self._said
-        found = {
+        configured = self._said
+        credentials = {
             name: getattr(self._last.section, name) for name in ("cacert", "cert", "key", "username", "password_file")
         }
-        if uses_tls and said.cacert is None and not said.insecure_skip_tls_verify and (ca := files.authority(etcd)):
-            found["cacert"] = ca
-        if uses_tls and said.cert is None and (pair := files.identity(etcd)):
-            found["cert"], found["key"] = pair
-        wants_login = said.password_file is None and (said.username is not None or said.cert is None)
-        if wants_login and (login := files.login(etcd, user=said.username)):
-            found["username"], found["password_file"] = login
-        return found
+        if (
+            uses_tls
+            and configured.cacert is None
+            and not configured.insecure_skip_tls_verify
+            and (ca := files.authority(etcd))
+        ):
+            credentials["cacert"] = ca
+        if uses_tls and configured.cert is None and (pair := files.identity(etcd)):
+            credentials["cert"], credentials["key"] = pair
+        wants_login = configured.password_file is None and (configured.username is not None or configured.cert is None)
+        if wants_login and (login := files.login(etcd, user=configured.username)):
+            credentials["username"], credentials["password_file"] = login
+        return credentials
 
     def _told(self, error: KubernetesError | ConfigError) -> ConfigError | MemberNotAsked:
         if isinstance(error, ConfigError):
@@ -219,7 +248,10 @@ def _uses_tls(urls: Sequence[str]) -> bool:
 
 
 def _left_of(api: StatefulSetApi, report: StatefulSetReport) -> StatefulSet:
-    """Return a set in the place of one that is gone: as a pod that outlived it was made. Raises ConfigError."""
+    """Build a substitute for a deleted StatefulSet from a remaining pod, if there is one.
+
+    Raises ConfigError if there is no trace of any member.
+    """
     pod = next(filter(None, (api.find("pods", name) for name in report.members)), None)
     if pod is None and not report.members:
         raise no_such_set(api)
@@ -229,22 +261,27 @@ def _left_of(api: StatefulSetApi, report: StatefulSetReport) -> StatefulSet:
 
 
 def no_such_set(api: StatefulSetApi) -> ConfigError:
-    """Return the error for a set of which nothing is there, with those that are: first the ones that run etcd."""
-    there = hint("List the StatefulSets:", ShellCommand("kubectl get statefulsets -A"))
-    for path, where in (
+    """Build the error for a missing StatefulSet. Its hint lists the existing StatefulSets, with etcd ones first."""
+    suggestion = hint("List the StatefulSets:", ShellCommand("kubectl get statefulsets -A"))
+    for path, scope in (
         ("/apis/apps/v1/statefulsets", "this cluster"),
         (api.path.rpartition("/")[0], "this namespace"),
     ):
         with suppress(KubernetesError):
-            sets = [StatefulSet(each) for page in api.api.pages(path) for each in page["items"]]
-            sets.sort(key=lambda each: "etcd" not in f"{each.container['name']} {each.container.get('image')}")
-            names = [f"{each.namespace}/{each.name}" for each in sets[:_MOST_NAMED]] + ["…"] * (len(sets) > _MOST_NAMED)
-            there = f"StatefulSets in {where}: {', '.join(names)}" if sets else f"There are no StatefulSets in {where}."
+            statefulsets = [StatefulSet(item) for page in api.api.pages(path) for item in page["items"]]
+            statefulsets.sort(key=lambda item: "etcd" not in f"{item.container['name']} {item.container.get('image')}")
+            names = [f"{item.namespace}/{item.name}" for item in statefulsets[:_MOST_NAMED]]
+            if len(statefulsets) > _MOST_NAMED:
+                names.append("…")
+            if statefulsets:
+                suggestion = f"StatefulSets in {scope}: {', '.join(names)}"
+            else:
+                suggestion = f"There are no StatefulSets in {scope}."
             break
     return ConfigError(
         f"cannot find StatefulSet {api} in cluster {api.api.cluster} (no PVCs or volumes found either)",
         next_step=hint(
-            there,
+            suggestion,
             "To use another cluster, specify --pods-context NAME. If the StatefulSet was deleted, apply its "
             "manifests again.",
         ),
@@ -261,25 +298,35 @@ def _etcd_in(statefulset: StatefulSet, pod: str, report: StatefulSetReport, file
     return etcd
 
 
-def _urls(etcds: Sequence[PodEtcd], files: ClientFiles) -> tuple[tuple[str, ...], str | None]:
-    """Return each member's URL, and the name in their certificates where they have none of their own in them."""
-    first = etcds[0]
-    if all(own := [etcd.own_url or "" for etcd in etcds]):
-        return tuple(own), None
-    certified = files.served_names(first)
+def _urls(members: Sequence[PodEtcd], files: ClientFiles) -> tuple[tuple[str, ...], str | None]:
+    """Return the members' client URLs and the TLS server name to verify.
 
-    def is_certified(host: str) -> bool:
-        return host in certified or f"*.{host.partition('.')[2]}" in certified
+    The server name is None unless the certificate covers none of the per-pod hostnames.
+    """
+    first = members[0]
+    if all(pod_urls := [etcd.own_url or "" for etcd in members]):
+        return tuple(pod_urls), None
+    certificate_names = files.served_names(first)
 
-    fits = next((number for number, name in enumerate(first.names) if is_certified(name)), None)
+    def is_covered(host: str) -> bool:
+        return host in certificate_names or f"*.{host.partition('.')[2]}" in certificate_names
+
+    name_index = next((index for index, name in enumerate(first.names) if is_covered(name)), None)
     advertised = (place_of(url)[0] for url in first.urls("advertise-client-urls"))
-    shared = next(filter(is_certified, [*advertised, *(name for name in certified if "*" not in name)]), None)
-    return tuple(etcd.url_at(etcd.names[fits or 0]) for etcd in etcds), shared if fits is None else None
+    shared_name = next(
+        filter(is_covered, [*advertised, *(name for name in certificate_names if "*" not in name)]), None
+    )
+    urls = tuple(etcd.url_at(etcd.names[name_index or 0]) for etcd in members)
+    server_name = shared_name if name_index is None else None
+    return urls, server_name
 
 
-def _hosts(etcds: Sequence[PodEtcd], report: StatefulSetReport) -> Iterator[tuple[str, str]]:
-    """Yield the names and addresses of the pods. A Service that all of them advertise leads to one that runs."""
-    for etcd in sorted(etcds, key=lambda etcd: "running" in report.status(etcd.pod).get("state", {})):
+def _hosts(members: Sequence[PodEtcd], report: StatefulSetReport) -> Iterator[tuple[str, str]]:
+    """Yield a (host, pod name) pair for every advertised hostname and pod IP address.
+
+    Running pods come last, so that a Service name that all pods advertise maps to a running pod.
+    """
+    for etcd in sorted(members, key=lambda etcd: "running" in report.status(etcd.pod).get("state", {})):
         urls = [*etcd.urls("advertise-client-urls"), *etcd.urls("initial-advertise-peer-urls")]
         advertised = [place_of(url)[0] for url in urls if not is_loopback(url)]
         for host in (*advertised, *_addresses(etcd, report)):
@@ -287,24 +334,30 @@ def _hosts(etcds: Sequence[PodEtcd], report: StatefulSetReport) -> Iterator[tupl
 
 
 def _addresses(etcd: PodEtcd, report: StatefulSetReport) -> set[str]:
-    return {each["ip"] for each in report.pods.get(etcd.pod, {}).get("status", {}).get("podIPs") or ()}
+    return {pod_ip["ip"] for pod_ip in report.pods.get(etcd.pod, {}).get("status", {}).get("podIPs") or ()}
 
 
-def _leads_to_its_pod(etcds: Sequence[PodEtcd], report: StatefulSetReport) -> bool:
-    """Say whether a pod's name leads to that pod from here. Not for long: a resolver may take a minute to say no."""
-    found: SimpleQueue[bool] = SimpleQueue()
+def _leads_to_its_pod(members: Sequence[PodEtcd], report: StatefulSetReport) -> bool:
+    """Return whether this machine can connect to any of the pods by its hostname.
 
-    def leads_there(etcd: PodEtcd) -> bool:
+    The check runs in a thread with a short timeout, because a failing DNS lookup can take a minute.
+    """
+    result: SimpleQueue[bool] = SimpleQueue()
+
+    def is_reachable(etcd: PodEtcd) -> bool:
         addresses = _addresses(etcd, report)
         host, port = place_of(etcd.url_at(etcd.names[0]))
+        if not addresses:
+            return False
         with suppress(OSError, UnicodeError):
-            for address in addresses and addresses & {str(each[4][0]) for each in socket.getaddrinfo(host, port)}:
+            resolved = {str(address_info[4][0]) for address_info in socket.getaddrinfo(host, port)}
+            for address in addresses & resolved:
                 socket.create_connection((address, port), timeout=_NEAR_SECONDS).close()
                 return True
         return False
 
-    threading.Thread(target=lambda: found.put(any(map(leads_there, etcds))), daemon=True).start()
+    threading.Thread(target=lambda: result.put(any(map(is_reachable, members))), daemon=True).start()
     try:
-        return found.get(timeout=_NEAR_SECONDS)
+        return result.get(timeout=_NEAR_SECONDS)
     except Empty:
         return False

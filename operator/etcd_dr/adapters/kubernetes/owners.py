@@ -1,11 +1,11 @@
-"""Finds what would undo or destroy the recovery of a StatefulSet, and whether it is paused. Changes nothing.
+"""Read-only detection of the controllers and scripts ("owners") that could interfere with a StatefulSet's recovery.
 
-- `_ROWS` has one function for each owner, in the order in which they are to be paused: who writes the objects of
-  others comes first. It knows its owner by the set's labels, annotations, owner references or template.
-- What cannot be read, for want of a right or because it is in another cluster, is unknown and never an error.
-- No command restarts a pod: Bitnami's scripts delete data when a pod ends or starts.
-- A person's statement is an annotation whose value is the time at which it ends, so that one that was forgotten does
-  not count in the next disaster; or `true`, for a controller that never writes the set.
+- Each function in `_DETECTORS` recognizes one kind of owner from the StatefulSet's labels, annotations, owner
+  references or pod template. They are listed in pause order, so an owner precedes the owners that it manages.
+- If an owner's resource is forbidden or is in another cluster, its state is unknown. This is never an error.
+- No pause command restarts a pod, because Bitnami's scripts delete data when a pod stops or starts.
+- The user can confirm with an annotation that an owner is paused. Its value is an expiration time, so that a forgotten
+  annotation does not apply to the next incident, or `true` for a controller that never modifies the StatefulSet.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetR
 from etcd_dr.errors import ApiDenied, KubernetesError, ResourceMissing
 
 SAID_PAUSED = "etcd-dr.io/paused-"
-"""With an owner's name behind it: the annotation of the set by which a person says that it is paused."""
+"""The prefix of the StatefulSet annotation that confirms that an owner is paused. The owner's name follows it."""
 _STATEMENT_LASTS = timedelta(hours=24)
 _LEAST_PAUSE = timedelta(hours=1)
-"""A pause that ends sooner may end in the middle of the recovery."""
+"""The minimum remaining duration of a pause. A shorter pause could expire during the recovery."""
 _METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
 _PUTS_BACK = (
     "reverts changes to the StatefulSet's pod template, which could start the pods before their data is restored"
@@ -38,28 +38,28 @@ _ETCD_OPERATOR = "operator.etcd.io"
 
 
 class Reader(Protocol):
-    """What is needed of `KubernetesApi`."""
+    """The subset of `KubernetesApi` that owner detection needs."""
 
     def get(self, path: str, *, accept: str = ..., **query: Any) -> Document: ...
 
 
 @dataclass(frozen=True, slots=True)
 class _Read:
-    """An object or a list; empty, with the reason, where it could not be had."""
+    """The result of reading an object or list. On failure, `document` is empty and `error` gives the reason."""
 
     document: Document
     why_not: str = ""
     is_missing: bool = False
 
     def at(self, *keys: str) -> Any:
-        """Return the value below these keys; None where there is none."""
-        found: Any = self.document
+        """Return the value at a path of nested keys, or None if it does not exist."""
+        value: Any = self.document
         for key in keys:
-            found = found.get(key) if isinstance(found, Mapping) else None
-        return found
+            value = value.get(key) if isinstance(value, Mapping) else None
+        return value
 
     def state(self, *, is_paused: object) -> dict[str, Any]:
-        """Return the fields of an `Owner` that tell its state."""
+        """Return the keyword arguments that set the state of an `Owner`."""
         if self.why_not:
             return {"state": OwnerState.UNKNOWN, "why_unknown": self.why_not}
         return {"state": OwnerState.PAUSED if is_paused else OwnerState.ACTIVE}
@@ -67,134 +67,153 @@ class _Read:
 
 @dataclass(frozen=True, slots=True)
 class _Look:
+    """The inputs and queries that all owner detectors share."""
+
     api: Reader
     report: StatefulSetReport
     statefulset: StatefulSet
     now: datetime
 
     def marked(self, key: str) -> str:
-        """Return the set's annotation or label of this name; empty where it has neither."""
+        """Return the value of a StatefulSet annotation or label, or an empty string if neither exists."""
         metadata = self.statefulset.document["metadata"]
         return str({**metadata.get("labels", {}), **metadata.get("annotations", {})}.get(key, ""))
 
     def references(self) -> Iterator[tuple[str, Document]]:
-        """Yield the set's owner references, each behind its API group."""
+        """Yield an (API group, reference) pair for each of the StatefulSet's owner references."""
         for reference in self.statefulset.document["metadata"].get("ownerReferences") or ():
             yield reference["apiVersion"].rpartition("/")[0], reference
 
     def owned_by(self, group: str) -> Iterator[str]:
-        return (reference["name"] for its_group, reference in self.references() if its_group == group)
+        return (reference["name"] for reference_group, reference in self.references() if reference_group == group)
 
     def read(self, resource: str, namespace: str, name: str = "", **query: str) -> _Read:
-        """Return an object, or a list, of a resource as kubectl names it (`jobs.batch`); no `namespace`: of all."""
+        """Read an object, or a list if `name` is empty.
+
+        `resource` uses kubectl's notation, such as `jobs.batch`. An empty `namespace` selects all namespaces.
+        """
         plural, _, group = resource.partition(".")
-        what = f"{resource} {namespace}/{name}" if name else resource
+        description = f"{resource} {namespace}/{name}" if name else resource
         try:
-            version = self.api.get(f"/apis/{group}")["preferredVersion"]["groupVersion"] if group else ""
-            parts = (f"/apis/{version}" if group else "/api/v1", namespace and f"namespaces/{namespace}", plural, name)
-            return _Read(self.api.get("/".join(filter(None, parts)), **query))
+            path = "/api/v1"
+            if group:
+                version = self.api.get(f"/apis/{group}")["preferredVersion"]["groupVersion"]
+                path = f"/apis/{version}"
+            if namespace:
+                path += f"/namespaces/{namespace}"
+            return _Read(self.api.get("/".join(filter(None, (path, plural, name))), **query))
         except ResourceMissing:
-            return _Read({}, f"{what} not found in this cluster", is_missing=True)
+            return _Read({}, f"{description} not found in this cluster", is_missing=True)
         except ApiDenied:
-            return _Read({}, f"no permission to {'get' if name else 'list'} {what}")
+            return _Read({}, f"no permission to {'get' if name else 'list'} {description}")
         except KubernetesError as error:
-            return _Read({}, f"{what}: {error.message}")
+            return _Read({}, f"{description}: {error.message}")
 
     def lasts(self, until: object) -> bool:
-        """Whether a pause until `true`, or until a time of RFC 3339, outlasts a recovery."""
+        """Return whether a pause lasts long enough for a recovery. `until` is an RFC 3339 time or `true`."""
         try:
             return datetime.fromisoformat(str(until)) >= self.now + _LEAST_PAUSE
         except (ValueError, TypeError):
             return str(until).lower() == "true"
 
 
-def _kubectl(namespace: str, *words: str) -> str:
-    return shlex.join(["kubectl", "-n", namespace, *words])
+def _kubectl(namespace: str, *arguments: str) -> str:
+    return shlex.join(["kubectl", "-n", namespace, *arguments])
 
 
-def _patch(namespace: str, resource: str, name: str, *more: str, **spec: object) -> str:
+def _patch(namespace: str, resource: str, name: str, *flags: str, **spec: object) -> str:
     patch = json.dumps({"spec": spec}, separators=(",", ":"))
-    return _kubectl(namespace, "patch", resource, name, *more, "--type=merge", "-p", patch)
+    return _kubectl(namespace, "patch", resource, name, *flags, "--type=merge", "-p", patch)
 
 
 def _annotated(namespace: str, resource: str, name: str, values: Mapping[str, str]) -> tuple[str, str]:
-    """Return the commands that set annotations, and that take them away."""
-    words = ("annotate", resource, name)
+    """Return the kubectl commands that set and remove the given annotations."""
+    arguments = ("annotate", resource, name)
     return (
-        _kubectl(namespace, *words, "--overwrite", *(f"{key}={value}" for key, value in values.items())),
-        _kubectl(namespace, *words, *(f"{key}-" for key in values)),
+        _kubectl(namespace, *arguments, "--overwrite", *(f"{key}={value}" for key, value in values.items())),
+        _kubectl(namespace, *arguments, *(f"{key}-" for key in values)),
     )
 
 
-def _argo_application(look: _Look) -> str:
-    """Return `NAME` or `NAMESPACE_NAME` of the Application that tracks the set (Argo CD, "Resource Tracking").
+def _argo_application(scan: _Look) -> str:
+    """Return the Argo CD Application that tracks the StatefulSet, as `NAME` or `NAMESPACE_NAME`, or an empty string.
 
-    An operator may have copied the annotation from its own object: it counts where it names the set. The usual label of
-    releases before 3.0 is on most things that Helm makes too: it counts where Argo CD has written the set.
+    An operator may copy the tracking annotation from its own resource, so the annotation must refer to this
+    StatefulSet. Argo CD before 3.0 uses a label that most Helm charts also set, so the label is used only if Argo CD is
+    a field manager. See "Resource Tracking" in the Argo CD documentation.
     """
-    application, _, tracked = look.marked("argocd.argoproj.io/tracking-id").partition(":")
+    application, _, tracked = scan.marked("argocd.argoproj.io/tracking-id").partition(":")
     if tracked:
-        return application if tracked == f"apps/StatefulSet:{look.report}" else ""
-    managers = (entry.get("manager", "") for entry in look.statefulset.document["metadata"].get("managedFields") or ())
+        return application if tracked == f"apps/StatefulSet:{scan.report}" else ""
+    managers = (entry.get("manager", "") for entry in scan.statefulset.document["metadata"].get("managedFields") or ())
     if any(manager.startswith("argocd") for manager in managers):
-        return look.marked("argocd.argoproj.io/instance") or look.marked("app.kubernetes.io/instance")
+        return scan.marked("argocd.argoproj.io/instance") or scan.marked("app.kubernetes.io/instance")
     return ""
 
 
-def _argo_cd(look: _Look) -> Iterator[Owner]:
-    namespace, _, name = _argo_application(look).rpartition("_")
+def _argo_cd(scan: _Look) -> Iterator[Owner]:
+    namespace, _, name = _argo_application(scan).rpartition("_")
     if not name:
         return
     resource = "applications.argoproj.io"
-    skip = "argocd.argoproj.io/skip-reconcile"
-    found = look.read(resource, namespace or "argocd", name)
-    if found.why_not and not namespace:  # it is in Argo CD's own namespace, which may have any name
-        named = look.read(resource, "", fieldSelector=f"metadata.name={name}").at("items") or []
-        found = _Read(named[0]) if len(named) == 1 else found
-    namespace = found.at("metadata", "namespace") or namespace or "argocd"
-    automated = found.at("spec", "syncPolicy", "automated")
-    is_skipped = found.at("metadata", "annotations", skip) == "true"
-    if not (found.why_not or is_skipped or found.at("operation")) and (
-        automated is None or automated.get("enabled") is False
-    ):
-        return  # it syncs only when it is told to
-    pause, wake = ([command] for command in _annotated(namespace, resource, name, {skip: "true"}))
-    if any(each["kind"] == "ApplicationSet" for each in found.at("metadata", "ownerReferences") or ()):
+    skip_annotation = "argocd.argoproj.io/skip-reconcile"
+    result = scan.read(resource, namespace or "argocd", name)
+    if result.why_not and not namespace:  # Argo CD may be installed in a namespace with a different name
+        matches = scan.read(resource, "", fieldSelector=f"metadata.name={name}").at("items") or []
+        result = _Read(matches[0]) if len(matches) == 1 else result
+    namespace = result.at("metadata", "namespace") or namespace or "argocd"
+    automated = result.at("spec", "syncPolicy", "automated")
+    is_skipped = result.at("metadata", "annotations", skip_annotation) == "true"
+    is_idle = not (result.why_not or is_skipped or result.at("operation"))
+    if is_idle and (automated is None or automated.get("enabled") is False):
+        return  # automated sync is disabled, and no sync is in progress
+
+    annotate, remove_annotation = _annotated(namespace, resource, name, {skip_annotation: "true"})
+    pause: tuple[str, ...] = (annotate,)
+    resume: tuple[str, ...] = (remove_annotation,)
+    if any(reference["kind"] == "ApplicationSet" for reference in result.at("metadata", "ownerReferences") or ()):
+        # Stop the ApplicationSet controller too, because it would remove the annotation.
         scale = _kubectl(
             namespace, "scale", "deployment", "-l", "app.kubernetes.io/name=argocd-applicationset-controller"
         )
-        pause, wake = (
-            [f"{scale} --replicas=0", *pause],
-            [*wake, f"{scale} --replicas=1"],
-        )  # it would remove the annotation
+        pause = (f"{scale} --replicas=0", annotate)
+        resume = (remove_annotation, f"{scale} --replicas=1")
     title = f"Argo CD Application {namespace}/{name}"
-    yield Owner("argo-cd", title, _PUTS_BACK, pause=(*pause,), wake=(*wake,), **found.state(is_paused=is_skipped))
+    yield Owner("argo-cd", title, _PUTS_BACK, pause=pause, wake=resume, **result.state(is_paused=is_skipped))
 
 
-def _flux_kustomization(look: _Look) -> Iterator[Owner]:
-    """It leaves alone an object that has an annotation, which takes no right to see (Flux, "Kustomization")."""
+def _flux_kustomization(scan: _Look) -> Iterator[Owner]:
+    """Yield the Flux Kustomization that manages the StatefulSet, if any.
+
+    It is paused with an annotation on the StatefulSet, which can be checked without additional permissions. See
+    "Kustomization" in the Flux documentation.
+    """
     group = "kustomize.toolkit.fluxcd.io"
-    report = look.report
-    if name := look.marked(f"{group}/name"):
-        namespace = look.marked(f"{group}/namespace") or report.namespace
-        pause, wake = _annotated(report.namespace, "statefulset", report.name, {f"{group}/reconcile": "disabled"})
-        is_paused = look.marked(f"{group}/reconcile") == "disabled"
-        if not is_paused and look.read(f"kustomizations.{group}", namespace, name).at("spec", "suspend"):
+    report = scan.report
+    if name := scan.marked(f"{group}/name"):
+        namespace = scan.marked(f"{group}/namespace") or report.namespace
+        pause, resume = _annotated(report.namespace, "statefulset", report.name, {f"{group}/reconcile": "disabled"})
+        is_paused = scan.marked(f"{group}/reconcile") == "disabled"
+        if not is_paused and scan.read(f"kustomizations.{group}", namespace, name).at("spec", "suspend"):
             is_paused = True
-            wake = _patch(namespace, f"kustomizations.{group}", name, suspend=None)
+            resume = _patch(namespace, f"kustomizations.{group}", name, suspend=None)
         state = OwnerState.PAUSED if is_paused else OwnerState.ACTIVE
         yield Owner(
-            "flux-kustomization", f"Flux Kustomization {namespace}/{name}", _PUTS_BACK, state, (pause,), (wake,)
+            "flux-kustomization", f"Flux Kustomization {namespace}/{name}", _PUTS_BACK, state, (pause,), (resume,)
         )
 
 
-def _flux_helm_release(look: _Look) -> Iterator[Owner]:
-    """A Kustomization that applies the HelmRelease takes back what kubectl wrote, but for this one field manager."""
+def _flux_helm_release(scan: _Look) -> Iterator[Owner]:
+    """Yield the Flux HelmRelease that manages the StatefulSet, if any.
+
+    The commands use the field manager `flux-client-side-apply`. A Kustomization that applies the HelmRelease would
+    revert any other kubectl change.
+    """
     group = "helm.toolkit.fluxcd.io"
-    if name := look.marked(f"{group}/name"):
-        namespace = look.marked(f"{group}/namespace") or look.report.namespace
+    if name := scan.marked(f"{group}/name"):
+        namespace = scan.marked(f"{group}/namespace") or scan.report.namespace
         resource = f"helmreleases.{group}"
-        found = look.read(resource, namespace, name)
+        result = scan.read(resource, namespace, name)
         manager = "--field-manager=flux-client-side-apply"
         yield Owner(
             "flux-helmrelease",
@@ -202,19 +221,22 @@ def _flux_helm_release(look: _Look) -> Iterator[Owner]:
             _PUTS_BACK,
             pause=(_patch(namespace, resource, name, manager, suspend=True),),
             wake=(_patch(namespace, resource, name, manager, suspend=None),),
-            **found.state(is_paused=found.at("spec", "suspend")),
+            **result.state(is_paused=result.at("spec", "suspend")),
         )
 
 
-def _helm(look: _Look) -> Iterator[Owner]:
-    """Helm acts only while it runs. Its Secrets tell that in their labels, which stay so where it was killed."""
-    if not (name := look.marked("meta.helm.sh/release-name")):
+def _helm(scan: _Look) -> Iterator[Owner]:
+    """Yield the StatefulSet's Helm release if an operation on it may be in progress.
+
+    The status comes from the labels of Helm's release Secrets. It remains pending if Helm was killed.
+    """
+    if not (name := scan.marked("meta.helm.sh/release-name")):
         return
-    namespace = look.marked("meta.helm.sh/release-namespace") or look.report.namespace
-    found = look.read("secrets", namespace, labelSelector=f"owner=helm,name={name}", accept=_METADATA)
-    revisions: list[dict[str, str]] = [_Read(each).at("metadata", "labels") for each in found.at("items") or ()]
+    namespace = scan.marked("meta.helm.sh/release-namespace") or scan.report.namespace
+    result = scan.read("secrets", namespace, labelSelector=f"owner=helm,name={name}", accept=_METADATA)
+    revisions: list[dict[str, str]] = [_Read(secret).at("metadata", "labels") for secret in result.at("items") or ()]
     status = max(revisions, key=lambda labels: int(labels.get("version", 0))).get("status", "") if revisions else ""
-    if found.why_not or status.startswith(("pending-", "uninstalling")):
+    if result.why_not or status.startswith(("pending-", "uninstalling")):
         history = shlex.join(["helm", "-n", namespace, "history", name])
         yield Owner(
             "helm",
@@ -223,19 +245,23 @@ def _helm(look: _Look) -> Iterator[Owner]:
             f"start before their data is restored. Wait for any running Helm operation to finish (see `{history}`). "
             "Do not start a new Helm operation",
             OwnerState.UNKNOWN,
-            why_unknown=found.why_not
+            why_unknown=result.why_not
             or f"the release status is {status} (a Helm operation is in progress or was interrupted)",
         )
 
 
-def _hypershift(look: _Look) -> Iterator[Owner]:
-    """A HostedCluster hands `pausedUntil` on to its HostedControlPlane (hostedcluster_controller.go, etcd_recovery.go)."""
-    here = look.report.namespace
-    for name in look.owned_by(_HYPERSHIFT):
-        found = look.read(f"hostedcontrolplanes.{_HYPERSHIFT}", here, name)
+def _hypershift(scan: _Look) -> Iterator[Owner]:
+    """Yield the HyperShift HostedCluster that owns the StatefulSet, and any unfinished etcd-recovery Job.
+
+    A HostedCluster propagates `pausedUntil` to its HostedControlPlane (hostedcluster_controller.go, etcd_recovery.go).
+    """
+    control_plane_namespace = scan.report.namespace
+    for name in scan.owned_by(_HYPERSHIFT):
+        result = scan.read(f"hostedcontrolplanes.{_HYPERSHIFT}", control_plane_namespace, name)
         resource = f"hostedclusters.{_HYPERSHIFT}"
         cluster = (
-            found.at("metadata", "annotations", f"{_HYPERSHIFT}/cluster") or f"{here.removesuffix(f'-{name}')}/{name}"
+            result.at("metadata", "annotations", f"{_HYPERSHIFT}/cluster")
+            or f"{control_plane_namespace.removesuffix(f'-{name}')}/{name}"
         )
         namespace, _, cluster_name = cluster.partition("/")
         yield Owner(
@@ -244,61 +270,79 @@ def _hypershift(look: _Look) -> Iterator[Owner]:
             "reverts changes to the StatefulSet's pod template and deletes the PVC of a failing member",
             pause=(_patch(namespace, resource, cluster_name, pausedUntil="true"),),
             wake=(_patch(namespace, resource, cluster_name, pausedUntil=None),),
-            **found.state(is_paused=look.lasts(found.at("spec", "pausedUntil"))),
+            **result.state(is_paused=scan.lasts(result.at("spec", "pausedUntil"))),
         )
-        job = look.read("jobs.batch", here, "etcd-recovery")
-        ended = (each["type"] for each in job.at("status", "conditions") or () if each["status"] == "True")
-        if not job.is_missing and not {"Complete", "Failed"} & set(ended):
+        job = scan.read("jobs.batch", control_plane_namespace, "etcd-recovery")
+        true_conditions = (
+            condition["type"] for condition in job.at("status", "conditions") or () if condition["status"] == "True"
+        )
+        if not job.is_missing and not {"Complete", "Failed"} & set(true_conditions):
             yield Owner(
                 "hypershift-job",
-                f"HyperShift Job {here}/etcd-recovery",
+                f"HyperShift Job {control_plane_namespace}/etcd-recovery",
                 "deletes the pod and PVC of a failing member, even while the HostedCluster is paused",
-                pause=(_kubectl(here, "delete", "job", "etcd-recovery", "--cascade=foreground", "--ignore-not-found"),),
+                pause=(
+                    _kubectl(
+                        control_plane_namespace,
+                        "delete",
+                        "job",
+                        "etcd-recovery",
+                        "--cascade=foreground",
+                        "--ignore-not-found",
+                    ),
+                ),
                 **job.state(is_paused=False),
             )
 
 
-def _etcd_druid(look: _Look) -> Iterator[Owner]:
-    """It goes by whether the annotations are there, whatever their values (etcd-druid, "Managing ETCD Clusters")."""
-    namespace = look.report.namespace
+def _etcd_druid(scan: _Look) -> Iterator[Owner]:
+    """Yield the etcd-druid resource that owns the StatefulSet, if any.
+
+    etcd-druid ignores the values of the pause annotations. See "Managing ETCD Clusters" in its documentation.
+    """
+    namespace = scan.report.namespace
     resource = f"etcds.{_DRUID}"
-    wanted = {f"{_DRUID}/suspend-etcd-spec-reconcile": "", f"{_DRUID}/disable-etcd-component-protection": ""}
-    for name in look.owned_by(_DRUID):
-        found = look.read(resource, namespace, name)
-        (pause, wake) = _annotated(namespace, resource, name, wanted)
+    annotations = {f"{_DRUID}/suspend-etcd-spec-reconcile": "", f"{_DRUID}/disable-etcd-component-protection": ""}
+    for name in scan.owned_by(_DRUID):
+        result = scan.read(resource, namespace, name)
+        pause, resume = _annotated(namespace, resource, name, annotations)
         yield Owner(
             "etcd-druid",
             f"the Etcd resource {namespace}/{name} (etcd-druid)",
             "rejects all changes to the StatefulSet and reverts its pod template",
             pause=(pause,),
-            wake=(wake,),
-            **found.state(is_paused=wanted.keys() <= set(found.at("metadata", "annotations") or ())),
+            wake=(resume,),
+            **result.state(is_paused=annotations.keys() <= set(result.at("metadata", "annotations") or ())),
         )
 
 
-def _etcd_operator(look: _Look) -> Iterator[Owner]:
-    """It has no pause. Its Deployment is looked for where its own manifests put it (etcd-io/etcd-operator, config)."""
+def _etcd_operator(scan: _Look) -> Iterator[Owner]:
+    """Yield the etcd-operator if it owns the StatefulSet.
+
+    It has no pause setting, so it must be scaled to zero. The Deployment's name and namespace are the defaults from its
+    manifests (etcd-io/etcd-operator, config).
+    """
     namespace = "etcd-operator-system"
     deployment = "etcd-operator-controller-manager"
-    for name in look.owned_by(_ETCD_OPERATOR):
-        found = look.read("deployments.apps", namespace, deployment)
+    for name in scan.owned_by(_ETCD_OPERATOR):
+        result = scan.read("deployments.apps", namespace, deployment)
         scale = _kubectl(namespace, "scale", "deployment", deployment)
         yield Owner(
             "etcd-operator",
-            f"the etcd-operator for EtcdCluster {look.report.namespace}/{name}",
+            f"the etcd-operator for EtcdCluster {scan.report.namespace}/{name}",
             "overwrites the StatefulSet on every reconciliation, and can add and remove members",
             pause=(f"{scale} --replicas=0",),
             wake=(f"{scale} --replicas=1",),
-            **found.state(is_paused=found.at("spec", "replicas") == 0 and not found.at("status", "replicas")),
+            **result.state(is_paused=result.at("spec", "replicas") == 0 and not result.at("status", "replicas")),
         )
 
 
-def _other_controllers(look: _Look) -> Iterator[Owner]:
-    known = (_HYPERSHIFT, _DRUID, _ETCD_OPERATOR)
+def _other_controllers(scan: _Look) -> Iterator[Owner]:
+    known_groups = (_HYPERSHIFT, _DRUID, _ETCD_OPERATOR)
     others = [
-        f"{each['kind']} {each['name']} ({each['apiVersion']})"
-        for group, each in look.references()
-        if group not in known
+        f"{reference['kind']} {reference['name']} ({reference['apiVersion']})"
+        for group, reference in scan.references()
+        if group not in known_groups
     ]
     if others:
         yield Owner(
@@ -311,15 +355,27 @@ def _other_controllers(look: _Look) -> Iterator[Owner]:
         )
 
 
-def _script(look: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], list[str]]) -> Iterator[Owner]:
-    """Yield a script of Bitnami's. Pods keep what they were made with: `disarm` returns the commands for those that run."""
-    report = look.report
+def _script(scan: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], list[str]]) -> Iterator[Owner]:
+    """Yield an owner for a Bitnami script that is enabled, or that the user has marked as paused.
+
+    Running pods keep their original settings. `disarm` returns the commands that disable the script in those pods.
+    """
+    report = scan.report
     is_set = setting.is_in_template(report)
     pods = setting.pods_with_it(report)
-    if not (is_set or pods or look.marked(SAID_PAUSED + setting.name)):
+    if not (is_set or pods or scan.marked(SAID_PAUSED + setting.name)):
         return
-    state = OwnerState.ACTIVE if is_set else OwnerState.UNKNOWN if pods else OwnerState.PAUSED
-    pause = [setting.turn_off(report)] * is_set + (disarm(pods) if pods else [])
+
+    pause = []
+    if is_set:
+        state = OwnerState.ACTIVE
+        pause.append(setting.turn_off(report))
+    elif pods:
+        state = OwnerState.UNKNOWN
+    else:
+        state = OwnerState.PAUSED
+    if pods:
+        pause.extend(disarm(pods))
     why_unknown = (
         f"these pods are still running with their original settings: {', '.join(pods)}"
         if pods
@@ -328,28 +384,36 @@ def _script(look: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], l
     yield Owner(setting.name, setting.title, setting.harm, state, (*pause,), (roll_pods(report),), why_unknown)
 
 
-def _bitnami_restore(look: _Look) -> Iterator[Owner]:
-    """Without a snapshot directly in /snapshots, which all pods share, the script ends before it deletes anything."""
-    aside = 'mkdir -p /snapshots/aside && find /snapshots/ -maxdepth 1 -name "db-*" -exec mv {} /snapshots/aside/ ";"'
+def _bitnami_restore(scan: _Look) -> Iterator[Owner]:
+    """Detect Bitnami's disaster recovery script.
+
+    To disable it, the snapshots in the shared /snapshots directory are moved to a subdirectory. The script then exits
+    before it deletes any data.
+    """
+    script = 'mkdir -p /snapshots/aside && find /snapshots/ -maxdepth 1 -name "db-*" -exec mv {} /snapshots/aside/ ";"'
 
     def disarm(pods: list[str]) -> list[str]:
-        pod = next((pod for pod in pods if "running" in look.report.status(pod).get("state", {})), pods[0])
-        return [look.report.kubectl("exec", pod, "-c", look.statefulset.container["name"], "--", "sh", "-c", aside)]
+        pod = next((pod for pod in pods if "running" in scan.report.status(pod).get("state", {})), pods[0])
+        return [scan.report.kubectl("exec", pod, "-c", scan.statefulset.container["name"], "--", "sh", "-c", script)]
 
-    return _script(look, DISASTER_RECOVERY, disarm)
+    return _script(scan, DISASTER_RECOVERY, disarm)
 
 
-def _bitnami_prestop(look: _Look) -> Iterator[Owner]:
-    """The hook does not run `member remove` where it cannot open its log. The next start takes the link away."""
+def _bitnami_prestop(scan: _Look) -> Iterator[Owner]:
+    """Detect Bitnami's preStop hook.
+
+    The hook skips `member remove` if it cannot open its log, so a dangling symlink disables it. The next container
+    start removes the symlink.
+    """
 
     def disarm(pods: list[str]) -> list[str]:
-        command = look.statefulset.command(pods[0], look.report.values)
-        container = look.statefulset.container["name"]
+        command = scan.statefulset.command(pods[0], scan.report.values)
+        container = scan.statefulset.container["name"]
         volume = posixpath.dirname(command.environment.get("ETCD_DATA_DIR", "/bitnami/etcd/data").rstrip("/"))
         link = ("ln", "-sf", "/nonexistent/log", f"{volume}/member_removal.log")
-        return [look.report.kubectl("exec", pod, "-c", container, "--", *link) for pod in pods]
+        return [scan.report.kubectl("exec", pod, "-c", container, "--", *link) for pod in pods]
 
-    return _script(look, PRESTOP, disarm)
+    return _script(scan, PRESTOP, disarm)
 
 
 _ROWS = (
@@ -367,25 +431,26 @@ _ROWS = (
 
 
 def find_owners(api: Reader, report: StatefulSetReport, *, now: datetime | None = None) -> tuple[Owner, ...]:
-    """Return the owners of a set, paused or not. The API is asked only about those that the set names."""
+    """Return all owners of a StatefulSet, including paused ones. Only resources that it refers to are queried."""
     if report.statefulset is None:
         return ()
-    look = _Look(api, report, report.statefulset, now or datetime.now(UTC))
-    return tuple(_with_statement(owner, look) for row in _ROWS for owner in row(look))
+    scan = _Look(api, report, report.statefulset, now or datetime.now(UTC))
+    return tuple(_with_statement(owner, scan) for detect in _ROWS for owner in detect(scan))
 
 
 def need_paused_owners(api: Reader, report: StatefulSetReport) -> None:
-    """Raise OwnerActive, with the commands that pause them, unless all owners of a set are paused."""
+    """Raise OwnerActive unless all owners of the StatefulSet are paused. The error includes the pause commands."""
     refuse_unpaused(find_owners(api, report), statefulset=str(report))
 
 
-def _with_statement(owner: Owner, look: _Look) -> Owner:
+def _with_statement(owner: Owner, scan: _Look) -> Owner:
+    """Add the confirmation commands to an owner whose state cannot be verified, and apply an existing confirmation."""
     if not owner.why_unknown:
         return owner
     key = SAID_PAUSED + owner.name
-    until = f"{look.now + _STATEMENT_LASTS:%Y-%m-%dT%H}:00:00Z"
-    say, take_back = _annotated(look.report.namespace, "statefulset", look.report.name, {key: until})
-    is_said = owner.state is OwnerState.UNKNOWN and look.lasts(look.marked(key))
+    until = f"{scan.now + _STATEMENT_LASTS:%Y-%m-%dT%H}:00:00Z"
+    confirm, revoke = _annotated(scan.report.namespace, "statefulset", scan.report.name, {key: until})
+    is_confirmed = owner.state is OwnerState.UNKNOWN and scan.lasts(scan.marked(key))
     return replace(
-        owner, state=OwnerState.SAID_PAUSED if is_said else owner.state, say=say, wake=(*owner.wake, take_back)
+        owner, state=OwnerState.SAID_PAUSED if is_confirmed else owner.state, say=confirm, wake=(*owner.wake, revoke)
     )

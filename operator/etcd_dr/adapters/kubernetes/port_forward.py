@@ -1,13 +1,15 @@
-"""Connections to a port of a pod through the API server, as `kubectl port-forward` makes them, and what their failures mean.
+"""Connections to a pod's port through the API server, like `kubectl port-forward`.
 
-The pod is looked up for each connection, so one that was made anew is found. Recoveries judge by the failures:
-- No pod, one that waits, no running etcd in it, nothing that listens: MemberUnreachable, as a refused connection is.
-- The API server is away, too slow or denies it: MemberNotAsked, which says nothing about the member.
-- The API server does not get through to the pod's node: the same while it calls the pod ready, since its own way to the
-  nodes may be at fault. Else MemberUnreachable: that is how a node looks that is gone.
+The pod is fetched for each connection, so a recreated pod is picked up. Recovery decisions depend on how failures are
+classified:
 
-Each frame begins with its channel, 0 for data and 1 for errors, and the first of each has the port (Kubernetes:
-kubelet/pkg/cri/streaming/portforward/websocket.go).
+- If the pod is missing or pending, or etcd is not running or not listening, the error is MemberUnreachable.
+- If the API server is down, times out or denies access, the error is MemberNotAsked. The member's state is unknown.
+- If the API server cannot reach the node but reports the pod as ready, its own route to the node may be broken, so the
+  error is MemberNotAsked. If the pod is not ready, the node is presumed down, and the error is MemberUnreachable.
+
+The first byte of a frame is its channel: 0 for data, 1 for errors. The first frame on each channel contains the port
+number (Kubernetes: kubelet/pkg/cri/streaming/portforward/websocket.go).
 """
 
 from __future__ import annotations
@@ -26,13 +28,14 @@ from etcd_dr.hints import ShellCommand, hint
 _PROTOCOL = "v4.channel.k8s.io"
 _DATA = b"\0"
 _PIECE_BYTES = 64 << 10
-_STALL_SECONDS = 60.0  # within a frame; between frames the connection's owner has the deadlines
+_STALL_SECONDS = 60.0  # applies within a frame; the caller enforces timeouts between frames
 
 
 class PortForward:
-    """Implements adapters.connections.Tunnel, with a thread for each connection.
+    """A `Tunnel` to a pod's port that uses one thread per connection.
 
-    `url` is what errors call it. `is_deaf`: etcd does not listen where a forward arrives.
+    `url` identifies the member in errors. `is_loopback_closed` means that etcd does not listen on localhost, which is
+    the address that a port-forward connects to.
     """
 
     def __init__(self, api: StatefulSetApi, pod: str, port: int, *, url: str, container: str, is_deaf: bool) -> None:
@@ -44,9 +47,9 @@ class PortForward:
         self._is_deaf = is_deaf
         self._kubectl = f"kubectl -n {api.namespace}"
         self._ended: EtcdError | None = None
-        """Why the last connection ended, until another one brings data."""
+        """The error that closed the last connection. It is cleared when another connection receives data."""
         self._awaited: EtcdError | None = None
-        """What silence means while no connection has come about."""
+        """The error to report if the caller times out before any connection has been established."""
         self._asked_at: float | None = None
         self._opened_at: float | None = None
 
@@ -67,25 +70,27 @@ class PortForward:
         )
 
     def open(self, seconds: float) -> socket.socket:
-        ours, theirs = socket.socketpair()
-        theirs.settimeout(seconds)
+        relay_socket, client_socket = socket.socketpair()
+        client_socket.settimeout(seconds)
         self._asked_at = self._asked_at or time.monotonic()
         self._awaited = self._awaited or self._not_asked("the request timed out")
-        threading.Thread(target=self._serve, args=(ours, seconds), name=f"forward {self._url}", daemon=True).start()
-        return theirs
+        threading.Thread(
+            target=self._serve, args=(relay_socket, seconds), name=f"forward {self._url}", daemon=True
+        ).start()
+        return client_socket
 
-    def _serve(self, near: socket.socket, seconds: float) -> None:
-        with near:
+    def _serve(self, local: socket.socket, seconds: float) -> None:
+        with local:
             try:
-                with closing(self._connect(seconds)) as far:
-                    self._carry(near, far)
+                with closing(self._connect(seconds)) as remote:
+                    self._carry(local, remote)
             except EtcdError as error:
                 self._ended = error
             except STREAM_ERRORS as error:
                 self._ended = self._not_asked(f"connection lost ({error})")
 
     def _connect(self, seconds: float) -> Stream:
-        """Raises EtcdError."""
+        """Check that etcd is running in the pod, and open the port-forward. Raises EtcdError on failure."""
         path = self._api.path_of("pods", self._pod)
         try:
             pod = self._api.api.get(path, seconds=seconds)
@@ -93,52 +98,61 @@ class PortForward:
             raise self._down(f"pod {self._pod} not found", f"describe statefulset {self._api.name}") from error
         except KubernetesError as error:
             raise self._not_asked(error.message, error) from error
-        if why := _why_not_running(pod, self._pod, self._container):
-            raise self._down(why, f"describe pod {self._pod}")
-        node = f"node {pod['spec'].get('nodeName')}, which runs pod {self._pod}, is not responding"
-        self._awaited = silent = self._not_asked(node) if _is_ready(pod) else self._down((node), "get pods -o wide")
+        if reason := _why_not_running(pod, self._pod, self._container):
+            raise self._down(reason, f"describe pod {self._pod}")
+
+        message = f"node {pod['spec'].get('nodeName')}, which runs pod {self._pod}, is not responding"
+        node_error = self._not_asked(message) if _is_ready(pod) else self._down(message, "get pods -o wide")
+        self._awaited = node_error
         try:
-            far = self._api.api.websocket(
+            remote = self._api.api.websocket(
                 f"{path}/portforward", [("ports", str(self._port))], protocol=_PROTOCOL, seconds=seconds
             )
         except KubernetesError as error:
-            is_node = "backend" in error.message or "Timeout" in str(error.context.get("kind"))
-            raise silent if is_node else self._not_asked(error.message, error) from error
-        if not isinstance(self._ended, MemberUnreachable):  # a refusal comes only now, and would again
+            is_node_failure = "backend" in error.message or "Timeout" in str(error.context.get("kind"))
+            if is_node_failure:
+                raise node_error from error
+            raise self._not_asked(error.message, error) from error
+
+        # Keep MemberUnreachable until data arrives. "Connection refused" is reported only after the stream opens.
+        if not isinstance(self._ended, MemberUnreachable):
             self._ended = None
         self._opened_at = self._opened_at or time.monotonic()
-        return far
+        return remote
 
-    def _carry(self, near: socket.socket, far: Stream) -> None:
-        """Copy both ways until a side ends. Raises EtcdError for what the node says, and what the WebSocket does."""
-        greeted: set[bytes] = set()
+    def _carry(self, local: socket.socket, remote: Stream) -> None:
+        """Copy data in both directions until either side closes.
+
+        Raises EtcdError if the kubelet reports an error, and one of `STREAM_ERRORS` if the WebSocket fails.
+        """
+        opened_channels: set[bytes] = set()
         while True:
-            is_far_readable, is_near_readable = far.wait(_STALL_SECONDS, other=near)
-            if is_far_readable:
-                frame = far.receive(seconds=_STALL_SECONDS)
+            is_remote_readable, is_local_readable = remote.wait(_STALL_SECONDS, other=local)
+            if is_remote_readable:
+                frame = remote.receive(seconds=_STALL_SECONDS)
                 if frame is None:
                     return
                 channel = frame[:1]
                 body = frame[1:]
-                if body and channel not in greeted:
-                    greeted.add(channel)
+                if body and channel not in opened_channels:
+                    opened_channels.add(channel)
                 elif body and channel != _DATA:
                     self._heard(body.decode(errors="replace"))
                     return
                 elif body:
                     self._ended = None
-                    if not _handed_on(near, body):
+                    if not _handed_on(local, body):
                         return
-            if is_near_readable:
-                if not (piece := _taken(near)):
+            if is_local_readable:
+                if not (chunk := _taken(local)):
                     return
-                far.send(_DATA + piece, seconds=_STALL_SECONDS)
+                remote.send(_DATA + chunk, seconds=_STALL_SECONDS)
 
-    def _heard(self, said: str) -> None:
-        """Raise what the node's words mean; nothing where etcd itself ended a connection that it had taken."""
-        if "refused" not in said.lower():
-            if "reset by peer" not in said and "broken pipe" not in said:
-                raise self._not_asked(said[:300])
+    def _heard(self, message: str) -> None:
+        """Raise the error for a message on the error channel, unless etcd merely closed an accepted connection."""
+        if "refused" not in message.lower():
+            if "reset by peer" not in message and "broken pipe" not in message:
+                raise self._not_asked(message[:300])
         elif self._is_deaf:
             raise MemberNotAsked(
                 f"cannot port-forward to pod {self._pod}: etcd listens on the pod IP (port {self._port}) but not on "
@@ -150,11 +164,11 @@ class PortForward:
         else:
             raise self._down(f"connection refused in pod {self._pod}", f"logs {self._pod} -c {self._container}")
 
-    def _down(self, what: str, look: str) -> MemberUnreachable:
-        next_step = hint("To find the cause, run:", ShellCommand(f"{self._kubectl} {look}"))
-        return MemberUnreachable(what, subject=self._url, next_step=next_step, context={"reason": "connect"})
+    def _down(self, message: str, kubectl_arguments: str) -> MemberUnreachable:
+        next_step = hint("To find the cause, run:", ShellCommand(f"{self._kubectl} {kubectl_arguments}"))
+        return MemberUnreachable(message, subject=self._url, next_step=next_step, context={"reason": "connect"})
 
-    def _not_asked(self, why: str, error: KubernetesError | None = None) -> MemberNotAsked:
+    def _not_asked(self, reason: str, error: KubernetesError | None = None) -> MemberNotAsked:
         next_step = hint(
             "Test the port-forward manually:", ShellCommand(f"{self._kubectl} port-forward {self._pod} :{self._port}")
         )
@@ -167,14 +181,14 @@ class PortForward:
                 ShellCommand(f"{self._kubectl} auth can-i --list"),
             )
         return MemberNotAsked(
-            f"port-forward through the Kubernetes API failed: {why}", subject=self._url, next_step=next_step
+            f"port-forward through the Kubernetes API failed: {reason}", subject=self._url, next_step=next_step
         )
 
 
 def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float) -> None:
-    """Open and close a port-forward to a running pod. Raises ApiDenied.
+    """Open and close a port-forward to a running pod, and raise ApiDenied if that is not permitted.
 
-    Other failures are ignored: the pod has no open port, and `exec` already tests the rest of the connection.
+    Other failures are ignored, because the pod has no open port and `exec` already tests the rest of the connection.
     """
     path = f"{api.path_of('pods', pod)}/portforward"
     try:
@@ -189,27 +203,29 @@ def _why_not_running(pod: Document, name: str, container: str) -> str:
     if gates := pod["spec"].get("schedulingGates"):
         return f"pod {name} is blocked by the scheduling gate {gates[0]['name']}"
     state = container_status(pod, container).get("state") or {}
-    reason = next((each.get("reason") for each in state.values()), None) or pod.get("status", {}).get(
-        "phase", "Pending"
-    )
+    container_reason = next((details.get("reason") for details in state.values()), None)
+    reason = container_reason or pod.get("status", {}).get("phase", "Pending")
     return "" if "running" in state else f"pod {name} is not running etcd: {reason}"
 
 
 def _is_ready(pod: Document) -> bool:
-    return any(each["type"] == "Ready" and each["status"] == "True" for each in pod["status"].get("conditions") or ())
+    return any(
+        condition["type"] == "Ready" and condition["status"] == "True"
+        for condition in pod["status"].get("conditions") or ()
+    )
 
 
-def _taken(near: socket.socket) -> bytes:
-    """Return what our side sends; nothing once it has hung up, which is no fault of the way."""
+def _taken(local: socket.socket) -> bytes:
+    """Read from the local socket. Return empty bytes if the client disconnected, which is not a tunnel failure."""
     try:
-        return near.recv(_PIECE_BYTES)
+        return local.recv(_PIECE_BYTES)
     except OSError:
         return b""
 
 
-def _handed_on(near: socket.socket, body: bytes) -> bool:
+def _handed_on(local: socket.socket, body: bytes) -> bool:
     try:
-        near.sendall(body)
+        local.sendall(body)
     except OSError:
         return False
     return True

@@ -1,9 +1,9 @@
-"""Finds what a client of etcd needs among the Secrets and ConfigMaps of its pods: authority, certificate, key, password.
+"""Discovery of etcd client credentials in the Secrets and ConfigMaps of a StatefulSet's pods.
 
-- What etcdctl is told in the container counts first, by its variables or in a probe.
-- Else the authority is the one that signed the members' certificate, and our certificate one that the members'
-  --trusted-ca-file signed, that is good for clients, and whose key is there. Of several: root's, then one for clients.
-- A Secret is read only when it is needed. ApiDenied is raised where one may not be read and no other does.
+- The etcdctl settings in the container's environment or probes take precedence.
+- Otherwise, the CA is the one that signed the server certificate. The client certificate must be signed by the members'
+  `--trusted-ca-file`, allow client authentication and have its private key available.
+- Secrets are read only when needed. ApiDenied is raised if a Secret is forbidden and there is no alternative.
 """
 
 from __future__ import annotations
@@ -25,59 +25,62 @@ _UNREADABLE = (ValueError, TypeError, UnsupportedAlgorithm)
 
 
 class ClientFiles:
-    """One look at the files of a set; each object is read once. All calls raise KubernetesError."""
+    """Finds client credentials for a StatefulSet, reading each Secret or ConfigMap at most once.
+
+    All methods can raise KubernetesError.
+    """
 
     def __init__(self, api: StatefulSetApi) -> None:
         self._api = api
         self._data: dict[tuple[str, str], Mapping[str, bytes]] = {}
 
     def at(self, etcd: PodEtcd, path: str) -> HeldFile | None:
-        """Return the file at a path of etcd's container; None where no Secret or ConfigMap has it."""
+        """Return the file mounted at `path` in the etcd container, or None if no Secret or ConfigMap provides it."""
         return next(filter(None, map(self._file, etcd.key_at(path))), None)
 
     def served_names(self, etcd: PodEtcd) -> tuple[str, ...]:
-        """Return the names in the members' certificate; none where it cannot be read."""
+        """Return the server certificate's subject alternative names, or an empty tuple if it cannot be read."""
         with suppress(ApiDenied):
             for certificate in _certificates(self.at(etcd, etcd.get("cert-file")))[:1]:
                 return extensions_of(certificate)[2]
         return ()
 
     def authority(self, etcd: PodEtcd) -> HeldFile | None:
-        """Return what the members' certificate is checked by."""
-        if told := self.at(etcd, etcd.etcdctl.get("cacert", "")):
-            return told
-        trusted = self.at(etcd, etcd.get("trusted-ca-file"))
-        served = None
+        """Return the CA file that verifies the members' server certificate, or None if none is found."""
+        if etcdctl_ca := self.at(etcd, etcd.etcdctl.get("cacert", "")):
+            return etcdctl_ca
+        trusted_ca = self.at(etcd, etcd.get("trusted-ca-file"))
+        server_cert = None
         try:
-            served = self.at(etcd, etcd.get("cert-file"))
+            server_cert = self.at(etcd, etcd.get("cert-file"))
         except ApiDenied:
-            if trusted is None:
+            if trusted_ca is None:
                 raise
-        chain = _certificates(served)
-        if not chain or _is_signed(chain, trusted):
-            return trusted
-        # A certificate that nothing here has signed is trusted by itself: the API vouches for it.
-        return next((file for file in self._all(etcd) if file != served and _is_signed(chain, file)), served)
+        chain = _certificates(server_cert)
+        if not chain or _is_signed(chain, trusted_ca):
+            return trusted_ca
+        # If no mounted CA signed the server certificate, trust it directly, because it came from the Kubernetes API.
+        return next((file for file in self._all(etcd) if file != server_cert and _is_signed(chain, file)), server_cert)
 
     def identity(self, etcd: PodEtcd) -> tuple[HeldFile, HeldFile] | None:
-        """Return a client certificate and its key; None where none is asked for, or none is there."""
+        """Return a client certificate and its key, or None if etcd does not require one or none is found."""
         cert, key = (self.at(etcd, etcd.etcdctl.get(name, "")) for name in ("cert", "key"))
         if cert is not None and key is not None:
             return cert, key
-        trusted = self.at(etcd, etcd.get("trusted-ca-file"))
-        if trusted is None:
+        trusted_ca = self.at(etcd, etcd.get("trusted-ca-file"))
+        if trusted_ca is None:
             return None
         files = []
         denied = None
         try:
             for file in self._all(etcd):
-                files.append(file)  # noqa: PERF402 - those before the error count
+                files.append(file)  # noqa: PERF402 - keep the files read before an error
         except ApiDenied as error:
             denied = error
-        fitting = [
-            file for file in files if _is_for_clients(chain := _certificates(file)) and _is_signed(chain, trusted)
+        candidates = [
+            file for file in files if _is_for_clients(chain := _certificates(file)) and _is_signed(chain, trusted_ca)
         ]
-        for cert in sorted(fitting, key=_preference, reverse=True):
+        for cert in sorted(candidates, key=_preference, reverse=True):
             if key := next((file for file in files if _is_key_of(_certificates(cert)[0], file)), None):
                 return cert, key
         if denied is not None:
@@ -85,13 +88,17 @@ class ClientFiles:
         return None
 
     def login(self, etcd: PodEtcd, *, user: str | None) -> tuple[str, HeldFile] | None:
-        """Return the user that the template has a password of, with that; None where there is none, or `user` is another."""
+        """Return the username and password file from the pod template.
+
+        Return None if the template has no password, or if `user` is set and the password belongs to another user.
+        """
         variables = etcd.command.environment
         name, _, password = etcd.etcdctl.get("user", "").partition(":")
         password = password or etcd.etcdctl.get("password", "")
         if user in (None, "root") and variables.get("ALLOW_NONE_AUTHENTICATION", "").lower() not in ("yes", "true"):
             source = etcd.password_variable
-            if file := self._file(source) if source else self.at(etcd, variables.get("ETCD_ROOT_PASSWORD_FILE", "")):
+            file = self._file(source) if source else self.at(etcd, variables.get("ETCD_ROOT_PASSWORD_FILE", ""))
+            if file:
                 return "root", file
             if "ETCD_ROOT_PASSWORD" in variables:
                 name = "root"
@@ -101,7 +108,7 @@ class ClientFiles:
         return None
 
     def _all(self, etcd: PodEtcd) -> Iterator[HeldFile]:
-        """Yield every key of what the pods mount. Raises ApiDenied at the end, where something was left out."""
+        """Yield the files of all mounted Secrets and ConfigMaps, then raise ApiDenied if any object was forbidden."""
         denied = None
         for kind, name in mounted(etcd.statefulset):
             try:
@@ -134,8 +141,8 @@ def _certificates(file: HeldFile | None) -> Sequence[x509.Certificate]:
         return ()
 
 
-def _is_signed(chain: Sequence[x509.Certificate], authorities: HeldFile | None) -> bool:
-    for authority in _certificates(authorities):
+def _is_signed(chain: Sequence[x509.Certificate], ca_file: HeldFile | None) -> bool:
+    for authority in _certificates(ca_file):
         for certificate in chain:
             with suppress(InvalidSignature, *_UNREADABLE):
                 certificate.verify_directly_issued_by(authority)
@@ -144,7 +151,10 @@ def _is_signed(chain: Sequence[x509.Certificate], authorities: HeldFile | None) 
 
 
 def _is_for_clients(chain: Sequence[x509.Certificate]) -> bool:
-    """Say whether it may be shown by a client. An authority may, and its key is not ours to use."""
+    """Return whether the leaf certificate is suitable for client authentication.
+
+    A root CA would be accepted by etcd, but it is excluded because etcd-dr must not use a CA's private key.
+    """
     with suppress(x509.DuplicateExtension, *_UNREADABLE):
         for value in (extension.value for certificate in chain[:1] for extension in certificate.extensions):
             if isinstance(value, x509.BasicConstraints) and value.ca and chain[0].issuer == chain[0].subject:
@@ -156,13 +166,14 @@ def _is_for_clients(chain: Sequence[x509.Certificate]) -> bool:
 
 
 def _preference(file: HeldFile) -> tuple[bool, ...]:
+    """Return a sort key that favors the root user's certificate, then client certificates, then non-peer ones."""
     subject = _certificates(file)[0].subject.rfc4514_string()
     return "CN=root" in subject.split(","), "client" in f"{file} {subject}", "peer" not in str(file)
 
 
 def _is_key_of(certificate: x509.Certificate, file: HeldFile) -> bool:
     try:
-        # Its public half alone is compared, and the full check of an RSA key takes a third of a second.
+        # Skip RSA key validation, which takes a third of a second. Only the public key is compared.
         key = load_pem_private_key(file.body, password=None, unsafe_skip_rsa_key_validation=True)
     except _UNREADABLE:
         return False

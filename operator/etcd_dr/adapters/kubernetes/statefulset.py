@@ -1,4 +1,4 @@
-"""Reads one StatefulSet with its pods, claims and volumes, with a person's own rights or those of the pod. Changes nothing."""
+"""Read-only access to a StatefulSet and its pods, PVCs and PersistentVolumes."""
 
 from __future__ import annotations
 
@@ -19,23 +19,28 @@ from etcd_dr.hints import ShellCommand, hint
 
 VOLUMES = "/api/v1/persistentvolumes"
 _LEAST_MINOR = 30
-"""Scheduling gates are stable since then, and `exec` can end standard input."""
+"""Kubernetes 1.30 is the first version with stable scheduling gates and an `exec` that can close standard input."""
 
 
 def open_statefulset(section: PodsSection) -> StatefulSetApi:
-    """Return the way to a set; nothing is sent yet, and the caller closes it. Raises as `open_api`."""
-    usual = Path("~/.kube/config").expanduser()
-    is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ and not usual.exists()
-    named = section.kubeconfig or os.environ.get("KUBECONFIG") or (None if is_in_pod else usual)
+    """Create a client for a StatefulSet from the user's kubeconfig or the pod's service account.
+
+    The server is not contacted, and the caller must close the client. Raises the same errors as `open_api`.
+    """
+    default_kubeconfig = Path("~/.kube/config").expanduser()
+    is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ and not default_kubeconfig.exists()
+    kubeconfig = section.kubeconfig or os.environ.get("KUBECONFIG") or (None if is_in_pod else default_kubeconfig)
     namespace, _, name = section.statefulset.rpartition("/")
-    api = open_api(kubeconfig=Path(named) if named else None, context=section.context, namespace=namespace or None)
-    return StatefulSetApi(api, name, container=section.container or "", is_inside=not named)
+    api = open_api(
+        kubeconfig=Path(kubeconfig) if kubeconfig else None, context=section.context, namespace=namespace or None
+    )
+    return StatefulSetApi(api, name, container=section.container or "", is_inside=not kubeconfig)
 
 
 class StatefulSetApi:
-    """One set in the namespace of `api`, from any thread. All calls raise KubernetesError.
+    """A thread-safe client for one StatefulSet in the namespace of `api`.
 
-    `is_inside`: this process runs in a pod of the same cluster.
+    `is_in_cluster` means that this process runs in a pod in the same cluster. All requests can raise KubernetesError.
     """
 
     def __init__(self, api: KubernetesApi, name: str, *, container: str = "", is_inside: bool = False) -> None:
@@ -53,34 +58,34 @@ class StatefulSetApi:
         self.api.close()
 
     def path_of(self, resource: str, name: str = "") -> str:
-        """Return the path of `pods`, `secrets` and the like in the set's namespace, or of one of them."""
+        """Return the API path of a core collection such as `pods`, or of one object, in the StatefulSet's namespace."""
         return f"/api/v1/namespaces/{self.namespace}/{resource}/{name}".rstrip("/")
 
     def find(self, resource: str, name: str) -> Document | None:
-        """Return one object of the namespace; None where there is none."""
+        """Return an object in the StatefulSet's namespace, or None if it does not exist."""
         try:
             return self.api.get(self.path_of(resource, name))
         except ResourceMissing:
             return None
 
     def statefulset(self) -> StatefulSet | None:
-        """Return the set as it is now; None where there is none."""
+        """Fetch the StatefulSet, or return None if it does not exist."""
         try:
             return StatefulSet(self.api.get(self.path), self._container)
         except ResourceMissing:
             return None
 
     def missing_recovery_permission(self) -> str:
-        """Return a permission that a recovery needs and this login lacks, such as `create pods/exec`, or ""."""
-        for verb, wanted in (
+        """Return the first missing permission for a recovery, such as `create pods/exec`, or an empty string."""
+        for verb, attributes in (
             ("patch", {"group": "apps", "resource": "statefulsets", "name": self.name}),
             ("create", {"resource": "pods"}),
             ("create", {"resource": "pods", "subresource": "exec"}),
         ):
-            review = {"spec": {"resourceAttributes": {"namespace": self.namespace, "verb": verb, **wanted}}}
+            review = {"spec": {"resourceAttributes": {"namespace": self.namespace, "verb": verb, **attributes}}}
             response = self.api.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)
             if not response["status"]["allowed"]:
-                return f"{verb} {'/'.join(filter(None, (wanted['resource'], wanted.get('subresource'))))}"
+                return f"{verb} {'/'.join(filter(None, (attributes['resource'], attributes.get('subresource'))))}"
         return ""
 
     def raise_if_not_recoverable(self) -> None:
@@ -90,15 +95,16 @@ class StatefulSetApi:
             raise ApiDenied(
                 f"the current user does not have permission to {permission} in namespace {self.namespace}",
                 subject=str(self),
-                next_step="Use a kubeconfig whose user is bound to the recovery Role. See `etcd-dr docs pod-support/permissions`.",
+                next_step="Use a kubeconfig whose user is bound to the recovery Role. See "
+                "`etcd-dr docs pod-support/permissions`.",
             )
 
     def need_gates(self) -> None:
-        """Raise KubernetesError where the cluster is too old for a recovery."""
-        told = self.api.get("/version").get("gitVersion", "")
-        if (found := re.match(r"v1\.(\d+)", told)) and int(found[1]) < _LEAST_MINOR:
+        """Raise KubernetesError if the Kubernetes version is too old for a recovery."""
+        version = self.api.get("/version").get("gitVersion", "")
+        if (match := re.match(r"v1\.(\d+)", version)) and int(match[1]) < _LEAST_MINOR:
             raise KubernetesError(
-                f"PVC inspection and recovery require Kubernetes 1.{_LEAST_MINOR} or later (server version: {told})",
+                f"PVC inspection and recovery require Kubernetes 1.{_LEAST_MINOR} or later (server version: {version})",
                 subject=self.api.host,
                 next_step=hint(
                     "Snapshots and health checks are still supported. To download a snapshot for a manual restore, "
@@ -108,41 +114,47 @@ class StatefulSetApi:
             )
 
     def report(self, *, with_volumes: bool = True) -> StatefulSetReport:
-        """Return the set with all that belongs to it. What its variables come from is left out where it may not be read."""
-        found = self.statefulset()
-        templates = "|".join(map(re.escape, found.claims_of(""))) if found else ".+"
-        claim = re.compile(rf"({templates})-{re.escape(self.name)}-\d+")
-        pod = re.compile(rf"{re.escape(self.name)}-\d+")
+        """Fetch the StatefulSet with its pods, PVCs, volumes and the sources of its environment variables.
+
+        Secrets and ConfigMaps that the user may not read are omitted.
+        """
+        statefulset = self.statefulset()
+        templates = "|".join(map(re.escape, statefulset.claims_of(""))) if statefulset else ".+"
+        pvc_pattern = re.compile(rf"({templates})-{re.escape(self.name)}-\d+")
+        pod_pattern = re.compile(rf"{re.escape(self.name)}-\d+")
         values = {}
-        for kind, name in found.references if found else ():
+        for kind, name in statefulset.references if statefulset else ():
             with suppress(ApiDenied):
                 values[kind, name] = {key: text.decode(errors="replace") for key, text in self.data(kind, name).items()}
-        labels = found.spec["selector"].get("matchLabels", {}) if found else {}
+        labels = statefulset.spec["selector"].get("matchLabels", {}) if statefulset else {}
         selector = ",".join(f"{name}={value}" for name, value in labels.items())
-        pods = self.api.get(self.path_of("pods"), labelSelector=selector)["items"] if found else ()
-        claims = self._all(self.path_of("persistentvolumeclaims"))
+        pods = self.api.get(self.path_of("pods"), labelSelector=selector)["items"] if statefulset else ()
+        pvcs = self._all(self.path_of("persistentvolumeclaims"))
         return StatefulSetReport(
             self.namespace,
             self.name,
-            found,
+            statefulset,
             values,
-            pods={name: each for each in pods if pod.fullmatch(name := each["metadata"]["name"])},
-            claims={name: each for each in claims if claim.fullmatch(name := each["metadata"]["name"])},
-            volumes=self._volumes(claim) if with_volumes else NOT_ASKED,
+            pods={name: item for item in pods if pod_pattern.fullmatch(name := item["metadata"]["name"])},
+            claims={name: item for item in pvcs if pvc_pattern.fullmatch(name := item["metadata"]["name"])},
+            volumes=self._volumes(pvc_pattern) if with_volumes else NOT_ASKED,
         )
 
     def data(self, kind: str, name: str) -> Mapping[str, bytes]:
-        """Return what a `secret` or a `configMap` holds; nothing where there is none."""
+        """Return the data of a `secret` or `configMap`, or an empty mapping if the object does not exist."""
         data = (self.find(f"{kind.lower()}s", name) or {}).get("data") or {}
         return {key: base64.b64decode(text) if kind == "secret" else text.encode() for key, text in data.items()}
 
-    def _volumes(self, claim: re.Pattern[str]) -> Answer[tuple[Document, ...]]:
-        def is_ours(volume: Document) -> bool:
-            bound = volume["spec"].get("claimRef") or {}
-            return bound.get("namespace") == self.namespace and claim.fullmatch(bound.get("name", "")) is not None
+    def _volumes(self, pvc_pattern: re.Pattern[str]) -> Answer[tuple[Document, ...]]:
+        def belongs_to_statefulset(volume: Document) -> bool:
+            claim_ref = volume["spec"].get("claimRef") or {}
+            return (
+                claim_ref.get("namespace") == self.namespace
+                and pvc_pattern.fullmatch(claim_ref.get("name", "")) is not None
+            )
 
         try:
-            return Answer(tuple(filter(is_ours, self._all(VOLUMES))))
+            return Answer(tuple(filter(belongs_to_statefulset, self._all(VOLUMES))))
         except ApiDenied as error:
             return Answer.failed(Failure.of(error))
 

@@ -1,9 +1,10 @@
 """A WebSocket to the `exec` or `portforward` endpoint of a pod, which stays open while it is idle.
 
-Load balancers close idle connections: the HAProxy configuration in kubeadm's guide does so after 20 s. A stream therefore
-sends a ping after 5 s without incoming data, the interval that kubectl uses (client-go, remotecommand/websocket.go).
+Load balancers close idle connections. The HAProxy configuration in kubeadm's guide does so after 20 s. A stream
+therefore sends a ping after 5 s without incoming data, as kubectl does (client-go, remotecommand/websocket.go).
 
-Use a stream from one thread, because a TLS connection is not thread-safe. Only `abort` may be called from another thread.
+Use a stream from one thread, because a TLS connection is not thread-safe. Only `abort` may be called from another
+thread.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _FAST_MASK_BYTES = 32 << 10
 
 
 class Stream:
-    """Sends and receives binary messages. `send`, `wait` and `receive` raise STREAM_ERRORS."""
+    """A WebSocket for binary messages. `send`, `wait` and `receive` raise one of `STREAM_ERRORS` on failure."""
 
     def __init__(self, websocket: WebSocket, connection: socket.socket | SSLTransport) -> None:
         self._websocket = websocket
@@ -94,7 +95,7 @@ class _LargeFrame(ABNF):
     """A frame that is masked with NumPy (RFC 6455, 5.3). The library masks only about 50 MB/s across all threads."""
 
     def format(self) -> bytes:
-        import numpy as np  # noqa: PLC0415 - heavy, and only needed for uploads
+        import numpy as np  # noqa: PLC0415 - numpy is slow to import, and only uploads need it
 
         unmasked = super().format()
         key = secrets.token_bytes(4)

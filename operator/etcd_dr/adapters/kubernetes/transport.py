@@ -18,7 +18,7 @@ from kubernetes.client import ApiClient, Configuration
 from etcd_dr.errors import ConfigError
 
 _POOL_SIZE = 32
-"""The library's default is five connections per processor. It discards further connections with a warning."""
+"""The minimum pool size. The library defaults to five connections per CPU and discards extra ones with a warning."""
 _PROXY_SCHEMES = ("http", "https", "socks5", "socks5h", "socks4", "socks4a")
 
 
@@ -38,7 +38,7 @@ class Transport:
         configuration.retries = False  # hidden retries would exceed the caller's timeout
         configuration.keep_alive = True  # NAT gateways drop idle TCP connections without notice
         configuration.connection_pool_maxsize = max(_POOL_SIZE, configuration.connection_pool_maxsize or 0)
-        if not configuration.verify_ssl:  # the kubeconfig requests this, and urllib3 would warn on every request
+        if not configuration.verify_ssl:  # disabled in the kubeconfig; avoid a warning on every request
             urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         _configure_proxy(configuration)
         self._host = str(configuration.host)

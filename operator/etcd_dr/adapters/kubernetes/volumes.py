@@ -1,10 +1,11 @@
-"""Gives a claim of a StatefulSet a volume back that it had before (ports/volumes.py).
+"""Rebinding of a StatefulSet's PVC to the PersistentVolume that it used before.
 
-- A volume whose `claimRef` has a name and no uid is reserved: only a claim of that name is bound to it (Kubernetes,
-  "Reserving a PersistentVolume").
-- A claim's volume cannot be changed, so the claim is made anew. The set may be faster, and its claim gets the reserved
-  volume as well; but it makes none for a pod that it has not made yet.
-- A claim stays while a scheduled pod names it (pvc-protection). Our keepers are deleted for that, and no other pod.
+- A volume whose `claimRef` has a name but no UID can be bound only to a PVC with that name. See "Reserving a
+  PersistentVolume" in the Kubernetes documentation.
+- A PVC's volume is immutable, so the PVC is recreated. If the StatefulSet controller recreates it first, that PVC also
+  gets the reserved volume. However, the controller creates a PVC only along with its pod.
+- A PVC is not deleted while a scheduled pod uses it (pvc-protection). To release it, etcd-dr deletes its own utility
+  pods, but never other pods.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _RETAIN = {"persistentVolumeReclaimPolicy": "Retain"}
 
 
 class SetVolumes:
-    """Implements ports.volumes.Volumes."""
+    """A `Volumes` implementation for the PVCs of one StatefulSet."""
 
     def __init__(self, statefulset: StatefulSetApi) -> None:
         self._set = statefulset
@@ -35,8 +36,8 @@ class SetVolumes:
         self._set.close()
 
     def bound_to(self, claim: str) -> str:
-        found = self._set.find(_CLAIMS, claim)
-        return str(found["spec"].get("volumeName") or "") if found else ""
+        pvc = self._set.find(_CLAIMS, claim)
+        return str(pvc["spec"].get("volumeName") or "") if pvc else ""
 
     def annotate(self, volume: str, notes: Mapping[str, str]) -> None:
         with suppress(ResourceMissing):
@@ -47,58 +48,65 @@ class SetVolumes:
         self._reserve(volume, claim)
 
     def bind(self, volume: str, claim: str) -> str:
-        wanted, present = self._reserve(volume, claim)
-        if present is None:
-            self._make_claim(claim, wanted)
-        elif present["metadata"].get("deletionTimestamp") or not _belongs_to(wanted, present):
-            return self._delete(present)
-        elif present["status"].get("phase") == "Bound":
+        reserved, pvc = self._reserve(volume, claim)
+        if pvc is None:
+            self._make_claim(claim, reserved)
+        elif pvc["metadata"].get("deletionTimestamp") or not _belongs_to(reserved, pvc):
+            return self._delete(pvc)
+        elif pvc["status"].get("phase") == "Bound":
             return ""
         return f"PVC {claim} is not bound yet"
 
     def release(self, volume: str, claim: str) -> str:
         try:
-            found = self._api.get(f"{VOLUMES}/{volume}")
+            document = self._api.get(f"{VOLUMES}/{volume}")
         except ResourceMissing:
             return ""
-        named = found["spec"].get("claimRef") or {}
-        present = self._set.find(_CLAIMS, claim)
-        if present is not None and _belongs_to(found, present):
-            return self._delete(present)
-        if (named.get("namespace"), named.get("name"), named.get("uid")) == (self._set.namespace, claim, None):
-            self._change(found, {"claimRef": {"uid": _NO_CLAIM}})
+        claim_ref = document["spec"].get("claimRef") or {}
+        pvc = self._set.find(_CLAIMS, claim)
+        if pvc is not None and _belongs_to(document, pvc):
+            return self._delete(pvc)
+        if (claim_ref.get("namespace"), claim_ref.get("name"), claim_ref.get("uid")) == (
+            self._set.namespace,
+            claim,
+            None,
+        ):
+            self._change(document, {"claimRef": {"uid": _NO_CLAIM}})
         return ""
 
     def _change(self, volume: Document, spec: Document) -> Document:
-        unchanged = {"resourceVersion": volume["metadata"]["resourceVersion"]}
-        return self._api.merge(f"{VOLUMES}/{volume['metadata']['name']}", {"metadata": unchanged, "spec": spec})
+        """Patch a volume's spec. Raises ResourceConflict if the volume has changed since it was read."""
+        precondition = {"resourceVersion": volume["metadata"]["resourceVersion"]}
+        return self._api.merge(f"{VOLUMES}/{volume['metadata']['name']}", {"metadata": precondition, "spec": spec})
 
     def _reserve(self, name: str, claim: str) -> tuple[Document, Document | None]:
-        """Return the volume and the claim, which is read later: a volume that was bound in between is not taken from it."""
+        """Reserve a volume for a PVC. Return the volume and the PVC, or None for a PVC that does not exist.
+
+        The PVC is read after the volume, so that a binding established between the two reads is not undone.
+        """
         try:
             volume: Document = self._api.get(f"{VOLUMES}/{name}")
         except ResourceMissing as error:
             raise _not_free(name, "the PersistentVolume no longer exists") from error
-        named = volume["spec"].get("claimRef") or {}
-        if (named.get("namespace"), named.get("name")) != (self._set.namespace, claim):
-            message = (
-                (
-                    f"the PersistentVolume is now assigned to PVC {named['namespace']}/{named['name']}, so its data "
-                    "may have been modified"
+        claim_ref = volume["spec"].get("claimRef") or {}
+        if (claim_ref.get("namespace"), claim_ref.get("name")) != (self._set.namespace, claim):
+            if claim_ref:
+                message = (
+                    f"the PersistentVolume is now assigned to PVC {claim_ref['namespace']}/{claim_ref['name']}, so its "
+                    "data may have been modified"
                 )
-                if named
-                else "the PersistentVolume is no longer reserved, so its data may have been modified"
-            )
+            else:
+                message = "the PersistentVolume is no longer reserved, so its data may have been modified"
             raise _not_free(name, message)
-        present = self._set.find(_CLAIMS, claim)
-        if named.get("uid") and (present is None or not _belongs_to(volume, present)):
+        pvc = self._set.find(_CLAIMS, claim)
+        if claim_ref.get("uid") and (pvc is None or not _belongs_to(volume, pvc)):
             volume = self._change(volume, {"claimRef": {"uid": None, "resourceVersion": None}, **_RETAIN})
-        return volume, present
+        return volume, pvc
 
     def _delete(self, claim: Document) -> str:
-        """Delete a claim and the keepers on it, and keep its volume. Return what is waited for."""
+        """Delete a PVC and the utility pods that use it, but retain its volume. Return a progress message."""
         name = claim["metadata"]["name"]
-        users = []
+        pod_names = []
         if volume := claim["spec"].get("volumeName"):
             with suppress(ResourceMissing):
                 self._api.merge(f"{VOLUMES}/{volume}", {"spec": _RETAIN})
@@ -108,36 +116,45 @@ class SetVolumes:
             for pod in page["items"]:
                 metadata = pod["metadata"]
                 mounted = pod["spec"].get("volumes") or ()
-                claims = (each.get("persistentVolumeClaim", {}).get("claimName") for each in mounted)
+                claims = (source.get("persistentVolumeClaim", {}).get("claimName") for source in mounted)
                 if name not in claims or not pod["spec"].get("nodeName"):
                     continue
-                users.append(metadata["name"])
+                pod_names.append(metadata["name"])
                 if KEEPER_OF in metadata.get("labels", {}) and not metadata.get("deletionTimestamp"):
                     with suppress(ResourceMissing):
                         self._api.delete(self._set.path_of("pods", metadata["name"]), uid=metadata["uid"])
-        return f"PVC {name} has not been deleted yet" + (
-            f" (in use by {for_count(len(users), 'pod', 'pods')} {', '.join(users)})" if users else ""
-        )
+
+        message = f"PVC {name} has not been deleted yet"
+        if pod_names:
+            message += f" (in use by {for_count(len(pod_names), 'pod', 'pods')} {', '.join(pod_names)})"
+        return message
 
     def _make_claim(self, name: str, volume: Document) -> None:
-        """Make it as the set would, with the class and the size of the volume: the template's may have changed since."""
-        found = self._set.statefulset()
-        has = volume["spec"]
-        if found is None:
+        """Create a PVC for a volume from the StatefulSet's claim template.
+
+        The storage class and size come from the volume, because the template may have changed.
+        """
+        statefulset = self._set.statefulset()
+        volume_spec = volume["spec"]
+        if statefulset is None:
             raise NodeFault(
                 "the StatefulSet no longer exists",
                 subject=f"StatefulSet {self._set}",
                 next_step="Recreate the StatefulSet, then resume the recovery.",
             )
-        templates = found.spec.get("volumeClaimTemplates") or ()
-        own = (each["metadata"] for each in templates if name.startswith(f"{each['metadata']['name']}-{found.name}-"))
-        template: Document = next(own, {})
-        labels = template.get("labels", {}) | found.spec["selector"].get("matchLabels", {})
+        templates = statefulset.spec.get("volumeClaimTemplates") or ()
+        matching = (
+            entry["metadata"]
+            for entry in templates
+            if name.startswith(f"{entry['metadata']['name']}-{statefulset.name}-")
+        )
+        template: Document = next(matching, {})
+        labels = template.get("labels", {}) | statefulset.spec["selector"].get("matchLabels", {})
         spec = {
             "volumeName": volume["metadata"]["name"],
-            "storageClassName": has.get("storageClassName", ""),
-            "accessModes": has["accessModes"],
-            "resources": {"requests": has["capacity"]},
+            "storageClassName": volume_spec.get("storageClassName", ""),
+            "accessModes": volume_spec["accessModes"],
+            "resources": {"requests": volume_spec["capacity"]},
         }
         metadata = {"name": name, "labels": labels, "annotations": template.get("annotations", {})}
         claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
@@ -145,15 +162,15 @@ class SetVolumes:
 
 
 def _belongs_to(volume: Document, claim: Document) -> bool:
-    """Whether the two are bound, or are being bound: the controller writes the volume first, and the claim after it."""
+    """Return whether a volume and a PVC are bound or being bound. The controller updates the volume first."""
     uid = (volume["spec"].get("claimRef") or {}).get("uid")
-    is_named = claim["spec"].get("volumeName") == volume["metadata"]["name"]
-    return bool(uid == claim["metadata"]["uid"] or (is_named and not uid))
+    requests_volume = claim["spec"].get("volumeName") == volume["metadata"]["name"]
+    return bool(uid == claim["metadata"]["uid"] or (requests_volume and not uid))
 
 
-def _not_free(name: str, why: str) -> NodeFault:
+def _not_free(name: str, message: str) -> NodeFault:
     return NodeFault(
-        why,
+        message,
         subject=f"PersistentVolume {name}",
         next_step=hint(
             "Check the state of the volume:",

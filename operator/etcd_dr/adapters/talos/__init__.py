@@ -1,7 +1,6 @@
-"""Talos' machine API: one node at a time, over gRPC with the Ed25519 certificates that Talos uses.
+"""A client for the Talos machine API, which uses gRPC with Ed25519 certificates.
 
-- Every node is dialled by its own address, without routing metadata: what another node's apid could forward is lost
-  together with that node.
-- Everything asynchronous stays in here: callers see blocking calls with deadlines, like everywhere else.
-- Every error of the library is translated into the one tree (connection.py), also inside streams.
+- By default, each node is contacted directly. A request forwarded by another node's apid fails if that node is down.
+- Asynchronous code is confined to this package. Callers use blocking methods with timeouts.
+- All library errors, including those in streams, are translated to `etcd_dr.errors` (see connection.py).
 """

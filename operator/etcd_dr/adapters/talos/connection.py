@@ -1,18 +1,9 @@
-"""One Talos node's connection, what every call over it has in common, and what its failures mean.
+"""The gRPC connection to a Talos node, and the translation of Talos, gRPC and TLS errors.
 
-- The deadline of a call covers the connection that it may have to make, and is sent to the node as well.
-- Callers block; the library is asynchronous. Each connection has a thread with an event loop of its own: closing it
-  ends its thread and everything that still waits on it, and a node that hangs holds up no other.
-- A snapshot of 300 MB comes in 300,000 messages of 1 KiB (Talos: pkg/chunker), so what is done for one of them decides
-  how fast a snapshot is. The usual message is a tag, a length and the bytes; everything else goes through protobuf.
+A call's timeout includes the time to connect, and it is also sent to the node.
 
-This is the one place that knows the codes and sentences of Talos, gRPC and TLS:
-- Talos passes etcd's errors on as UNKNOWN with etcd's sentence (`etcdserver: ...`), because etcd's own error type
-  carries no gRPC status: the text is what counts.
-- `not authorized` is a role that is missing in our certificate. The error names the role that is needed and the
-  roles that are there, and says what has to be changed, in the cluster and outside of it.
-- A handshake that the *node* refuses (TLS 1.3) looks like a connection that ends for no reason: a second, short one
-  finds the alert (`why_not`).
+grpclib is asynchronous, but callers block. Each connection runs its own event loop thread, so an unresponsive node does
+not delay other nodes. Closing a connection stops its thread and fails all pending calls.
 """
 
 from __future__ import annotations
@@ -40,7 +31,8 @@ from etcd_dr.ports.context import Clock
 
 _DETAIL_LIMIT = 300
 
-# What programs must tell apart: by words in the sentence, else by status.
+# Reason codes are matched by message text first and by status second. Talos reports etcd's errors with the status
+# UNKNOWN, because etcd's error type has no gRPC status.
 _SENTENCES = {
     "not supported for learner": "learner",
     "only available on control plane nodes": "worker",
@@ -63,7 +55,7 @@ COMPARE_CLOCKS = hint(
     ShellCommand("date -u"),
     ShellCommand("curl -skI https://NODE:10250 | grep -i ^date"),
 )
-"""What Talos refuses a connection for, talosctl does not get past either. Every node's kubelet dates its refusal."""
+"""A hint for checking clock skew. It uses the kubelet's Date header, because talosctl would fail the same way."""
 
 _TLS = {
     "name": (
@@ -73,8 +65,8 @@ _TLS = {
     "client-expired": (
         "the node rejected the client certificate as expired",
         hint(
-            "If the certificate has expired, create a new talosconfig (see `etcd-dr docs renew-a-talosconfig`). If it is still "
-            "valid, the node's clock is wrong.",
+            "If the certificate has expired, create a new talosconfig (see `etcd-dr docs renew-a-talosconfig`). "
+            "If it is still valid, the node's clock is wrong.",
             COMPARE_CLOCKS,
         ),
     ),
@@ -88,53 +80,49 @@ _TLS = {
     "authority": ("the node's certificate is not signed by the CA in the talosconfig", _NOT_OURS),
     "handshake": ("TLS handshake failed", _NOT_OURS),
 }
-"""What happened and what to do, by the word of `adapters.connections.fault_of`; `authority` is for the others, too."""
+"""The message and hint for each result of `classify_tls_error`. Unlisted results use the `authority` entry."""
 T = TypeVar("T")
 _BYTES_TAG = 0x12  # field 2, length-delimited
 _DIAGNOSIS_SECONDS = 3.0
 _HANG_UP_SECONDS = 1.0
 _DIAL_SECONDS = 3.0
 FAILURES = (GRPCError, LoopClosed, OSError, StreamTerminatedError, ProtocolError, EOFError)
-"""What a call may end with; a deadline that passed is an OSError too."""
+"""The exceptions that a failed call can raise. OSError includes TimeoutError."""
 
 
 def detail_of(error: GRPCError) -> str:
-    """Return what the node said, shortened; it may be empty."""
+    """Return the node's error message as one truncated line, which may be empty."""
     return one_line(error.message or "")[:_DETAIL_LIMIT]
 
 
 def translate(
     error: BaseException, *, call: str, address: str, seconds: float, roles: Sequence[str], is_sensitive: bool = False
 ) -> EtcdError:
-    """Return our error for a call that was not answered in time, answered with a failure, or lost its connection."""
+    """Convert a timeout, a gRPC error or a connection failure to an EtcdError."""
     if isinstance(error, TimeoutError) or (isinstance(error, GRPCError) and error.status is Status.DEADLINE_EXCEEDED):
+        if call.startswith("Etcd"):
+            advice = "Talos does not respond to this request while etcd is down. Check the state of etcd:"
+        else:
+            advice = "The node may be down, rebooting, or blocked by a firewall. Check the nodes:"
         return MemberTimeout(
             f"{call} request timed out after {round(seconds, 1):g} s",
             subject=address,
-            next_step=hint(
-                "Talos does not respond to this request while etcd is down. Check the state of etcd:",
-                ShellCommand("etcd-dr doctor"),
-            )
-            if call.startswith("Etcd")
-            else hint(
-                "The node may be down, rebooting, or blocked by a firewall. Check the nodes:",
-                ShellCommand("etcd-dr doctor"),
-            ),
+            next_step=hint(advice, ShellCommand("etcd-dr doctor")),
             context={"call": call, "deadline_seconds": seconds, "reason": "deadline"},
         )
     if isinstance(error, GRPCError):
         return _from_answer(error, call, address, roles, is_sensitive=is_sensitive)
     if isinstance(error, ssl.SSLError) and not isinstance(error, HUNG_UP):
         return _from_tls(error, call, address)
-    said = str(error) or type(error).__name__
+    detail = str(error) or type(error).__name__
     if isinstance(error, OSError) and error.strerror:
-        said = error.strerror
+        detail = error.strerror
     return MemberUnreachable(
-        f"{call} request failed: connection error: {said[:_DETAIL_LIMIT]}",
+        f"{call} request failed: connection error: {detail[:_DETAIL_LIMIT]}",
         subject=address,
         next_step="If the node is up, check that port 50000 is reachable from this machine. Use the node's own "
         "address, not a load balancer or the VIP. The VIP is unavailable when etcd loses quorum.",
-        context={"call": call, "detail": said[:_DETAIL_LIMIT]},
+        context={"call": call, "detail": detail[:_DETAIL_LIMIT]},
     )
 
 
@@ -143,69 +131,78 @@ def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str]
     status = error.status
     context = {"call": call, "grpc_status": status.name, "detail": detail}
     if status is Status.PERMISSION_DENIED and "not authorized" in detail:
-        needed = missing_role(call, roles, is_sensitive=is_sensitive)
-        own = ", ".join(roles) or "none"
+        required_role = missing_role(call, roles, is_sensitive=is_sensitive)
+        current_roles = ", ".join(roles) or "none"
         return AccessDenied(
-            f"permission denied: {call} requires the role {needed} (client certificate roles: {own})",
+            f"permission denied: {call} requires the role {required_role} (client certificate roles: {current_roles})",
             subject=address,
             next_step=hint(
-                f"If etcd-dr runs in a pod, add {needed} to spec.roles in the talos.dev ServiceAccount. Also add the "
+                f"If etcd-dr runs in a pod, add {required_role} to spec.roles in the talos.dev ServiceAccount. Also add the "
                 "role to kubernetesTalosAPIAccess.allowedRoles on the control-plane nodes (see deploy/talos/).",
                 "Outside the cluster, use an os:admin talosconfig to create a talosconfig with this role:",
-                ShellCommand(f"talosctl config new --roles {needed} talosconfig"),
+                ShellCommand(f"talosctl config new --roles {required_role} talosconfig"),
             ),
-            context={**context, "needed_role": str(needed), "own_roles": own, "reason": "role"},
+            context={**context, "needed_role": str(required_role), "own_roles": current_roles, "reason": "role"},
         )
-    kind = EtcdError
-    said = detail or status.name.lower()
+    error_class = EtcdError
+    message = detail or status.name.lower()
     next_step = hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
     if status in (Status.PERMISSION_DENIED, Status.UNAUTHENTICATED):
-        kind = AccessDenied
-        said = detail
+        error_class = AccessDenied
+        message = detail
         next_step = hint(
             "See `etcd-dr docs talos-support/roles` for the role that this request requires. To show the roles of your "
             "certificate, run:",
             ShellCommand("talosctl config info"),
         )
     elif status is Status.UNAVAILABLE:
-        kind = MemberUnreachable
-        said = detail or "the node is unavailable"
+        error_class = MemberUnreachable
+        message = detail or "the node is unavailable"
         next_step = hint(
             "Try again when the node is available. To check its status, run:", ShellCommand("etcd-dr doctor")
         )
     else:
-        known = next((reason for words, reason in _SENTENCES.items() if words in detail), None)
-        context["reason"] = known or _STATUSES.get(status, "refused")
-    return kind(f"{call} request failed: {said}", subject=address, next_step=next_step, context=context)
+        matched_reason = next((reason for substring, reason in _SENTENCES.items() if substring in detail), None)
+        context["reason"] = matched_reason or _STATUSES.get(status, "refused")
+    return error_class(f"{call} request failed: {message}", subject=address, next_step=next_step, context=context)
 
 
 def _from_tls(error: ssl.SSLError, call: str, address: str) -> TlsRefused:
-    said = str(getattr(error, "verify_message", "") or error.reason or error)
-    reason = fault if (fault := fault_of(error)) in _TLS else "authority"
-    what, next_step = _TLS[reason]
-    context: dict[str, str | bool] = {"call": call, "reason": reason, "detail": said[:_DETAIL_LIMIT]}
+    detail = str(getattr(error, "verify_message", "") or error.reason or error)
+    fault = fault_of(error)
+    reason = fault if fault in _TLS else "authority"
+    message, next_step = _TLS[reason]
+    context: dict[str, str | bool] = {"call": call, "reason": reason, "detail": detail[:_DETAIL_LIMIT]}
     if reason in EXPIRY_FAULTS:
         context["certificate_expired"] = True
-    return TlsRefused(f"{call} request failed: {what} ({said})", subject=address, next_step=next_step, context=context)
+    return TlsRefused(
+        f"{call} request failed: {message} ({detail})", subject=address, next_step=next_step, context=context
+    )
 
 
 class RawChunk:
-    """Names the answer type of calls that stream `common.Data`; what arrives is bytes."""
+    """A marker response type that makes the codec decode `common.Data` messages to plain bytes."""
 
 
 class ForwardedError(Exception):
-    """A node that passed the call on says that the other one failed."""
+    """An error from the target node, reported by the node that forwarded the call."""
 
 
 class RawChunkCodec(ProtoCodec):
-    """Protobuf as usual, and `RawChunk` for chunks."""
+    """A protobuf codec that also supports the `RawChunk` response type."""
 
     def decode(self, data: bytes, message_type: Any) -> Any:
         return chunk_of(data) if message_type is RawChunk else super().decode(data, message_type)
 
 
 def chunk_of(data: bytes) -> bytes:
-    """Return the bytes of one `common.Data`. Raises ForwardedError, and DecodeError for what is none."""
+    """Return the payload of a serialized `common.Data` message.
+
+    Talos sends a snapshot in 1 KiB messages (pkg/chunker), so the cost per message limits throughput. A message that
+    contains only a payload is therefore decoded without protobuf.
+
+    Raises ForwardedError if the message reports an error, and DecodeError if it is malformed.
+    """
     size = len(data)
     if size > 2 and data[0] == _BYTES_TAG:
         low = data[1]
@@ -221,13 +218,16 @@ def chunk_of(data: bytes) -> bytes:
 
 
 class NodeConnection:
-    """A channel to one node with the thread that serves it, both of which this owns."""
+    """A connection to one Talos node. It owns the gRPC channel and the event loop thread."""
 
     def __init__(
         self, address: NodeAddress, context: TalosContext, *, clock: Clock, others: Sequence[NodeAddress] = ()
     ) -> None:
-        """`others` lead to the same node: the one that takes a connection first is used. Raises ConfigError for a
-        talosconfig that cannot be used."""
+        """Set up the connection without contacting the node.
+
+        `alternatives` are other routes to the same node. The first address to accept a connection is used. Raises
+        ConfigError if the talosconfig is invalid.
+        """
         self.address = address
         self._others = tuple(others)
         self.clock = clock
@@ -240,11 +240,11 @@ class NodeConnection:
 
     @property
     def metadata(self) -> dict[str, str]:
-        """What every call carries: nothing, unless a node is to be reached through this one."""
+        """The gRPC metadata for every call. It is empty unless calls are forwarded to another node."""
         return {"node": self.address.forward_to} if self.address.forward_to else {}
 
     async def channel(self) -> Channel:
-        """Return the channel; in the loop's thread only."""
+        """Return the channel, creating it on first use. Call this only in the event loop thread."""
         async with self._choosing:
             if self._channel is None:
                 if self._others:
@@ -255,28 +255,35 @@ class NodeConnection:
     def ask(
         self, call: str, make: Callable[[Channel], Awaitable[T]], *, seconds: float, is_sensitive: bool = False
     ) -> T:
-        """Return what the call that `make` begins answers; `call` names it in errors, all of which are ours."""
+        """Run `send` on the channel and wait for its result. Raises an EtcdError that mentions `call` on failure."""
 
-        async def asking() -> T:
+        async def run_call() -> T:
             return await make(await self.channel())
 
         try:
-            return self.loop.run(asking(), seconds=seconds)
+            return self.loop.run(run_call(), seconds=seconds)
         except FAILURES as error:
             raise self.explain(error, call=call, seconds=seconds, is_sensitive=is_sensitive) from error
 
     def explain(
         self, error: BaseException, *, call: str, seconds: float = 0.0, is_sensitive: bool = False
     ) -> EtcdError:
-        """Return our error for a call that failed, looking again where the library knows too little."""
+        """Convert the exception from a failed call to an EtcdError.
+
+        With TLS 1.3, a rejected client certificate appears as an unexplained disconnect, so this method may open a test
+        connection to read the TLS alert.
+        """
         if not isinstance(error, TimeoutError | GRPCError):
-            # A call that waits hears of its channel's end before the loop has stopped.
+            # During `close`, pending calls fail before the event loop has stopped.
             if isinstance(error, LoopClosed) or self._is_closing or self.loop.is_stopped:
-                closed = {"call": call, "reason": "closed"}
-                return EtcdError(f"{call} request failed: the connection was closed", subject=str(self), context=closed)
+                context = {"call": call, "reason": "closed"}
+                return EtcdError(
+                    f"{call} request failed: the connection was closed", subject=str(self), context=context
+                )
             if not isinstance(error, ssl.SSLError):
-                reason = why_not(self.address.host, self.address.port, self._tls, seconds=_DIAGNOSIS_SECONDS)
-                error = (reason and reason.error) or error
+                diagnosis = why_not(self.address.host, self.address.port, self._tls, seconds=_DIAGNOSIS_SECONDS)
+                if diagnosis is not None and diagnosis.error is not None:
+                    error = diagnosis.error
             expires_at = self.own.certificate.not_after
             if self.clock.now() > expires_at and isinstance(error, ssl.SSLError | StreamTerminatedError):
                 return TlsRefused(
@@ -285,8 +292,8 @@ class NodeConnection:
                     next_step=hint(
                         "Create a new talosconfig from another talosconfig that is still valid:",
                         ShellCommand("talosctl --talosconfig OTHER config new talosconfig"),
-                        "If you have no valid talosconfig, see `etcd-dr docs renew-a-talosconfig`. Certificates for pods are "
-                        "renewed automatically while the cluster is available.",
+                        "If you have no valid talosconfig, see `etcd-dr docs renew-a-talosconfig`. Certificates for "
+                        "pods are renewed automatically while the cluster is available.",
                     ),
                     context={"call": call, "reason": "client-expired", "certificate_expired": True},
                 )
@@ -295,7 +302,7 @@ class NodeConnection:
         )
 
     def close(self) -> None:
-        """End the connection and every call on it. Safe to call twice."""
+        """Close the connection and cancel all pending calls. This method is idempotent."""
         self._is_closing = True
         if self._channel is not None and not self.loop.is_stopped:
             with contextlib.suppress(LoopClosed, TimeoutError):
@@ -313,7 +320,10 @@ class NodeConnection:
 
 
 async def _first_to_answer(addresses: Sequence[NodeAddress]) -> NodeAddress:
-    """Return the address that takes a connection first; the first one where none does, which then says why."""
+    """Return the address that accepts a TCP connection first.
+
+    If all attempts fail, return the first address, so that the actual call reports the error.
+    """
 
     async def dial(address: NodeAddress) -> NodeAddress:
         _, writer = await asyncio.open_connection(address.host, address.port)
@@ -323,7 +333,7 @@ async def _first_to_answer(addresses: Sequence[NodeAddress]) -> NodeAddress:
     attempts = [asyncio.ensure_future(dial(address)) for address in addresses]
     try:
         for attempt in asyncio.as_completed(attempts, timeout=_DIAL_SECONDS):
-            with contextlib.suppress(OSError):  # a deadline that passed is one, too
+            with contextlib.suppress(OSError):  # includes TimeoutError
                 return await attempt
     finally:
         for attempt in attempts:

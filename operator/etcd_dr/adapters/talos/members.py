@@ -1,26 +1,11 @@
-"""The control plane nodes of one cluster, and each of them as the etcd member that the snapshot pipeline knows.
+"""Access to a Talos cluster's control-plane nodes, and to their etcd members through the Talos API.
 
-- The talosconfig is read afresh for each connection: the one in a pod is renewed every few hours, and the old one
-  expires (Talos: its controller issues certificates for six hours).
-- Which nodes there are: those that the configuration names, else the talosconfig's `nodes`, else those that the member
-  list has, asked for through the endpoints; else the endpoints themselves. The endpoint in a pod is a Service that any
-  control plane node answers, and a VIP goes with etcd's quorum: neither is a node.
-- Talos reports neither etcd's cluster id nor a revision. The first is stood in for by the cluster's Talos authority;
-  the second is 0, which means "not known".
-- A release that does not let our role ask for the status (os:etcd:backup before 1.9.6 and 1.10.1), or has no such call
-  (before 1.5), still serves a snapshot: with `is_lenient` the status is then empty, and not an error.
-- HashKV is not passed on by Talos. Where etcd's own certificates are configured, etcd is asked itself, on the same
-  node; else, where that is wanted, the hash is computed from a second snapshot that this node sends.
-- etcd's HTTP pages want etcd's own certificates, so of certificates only our own is known here, and of the pages what
-  Talos publishes itself: the quota and the arguments of etcd.
-
-The files of a member, which take os:admin:
-- The API reads a file from its beginning only: the database, which may have gigabytes, is taken from
-  a snapshot of the member instead.
-- It searches nothing either, so each log file that may matter is searched here as it arrives, as far as it was written,
-  and not kept: the operator has little memory, and looks at all nodes at once.
-- A read that fails half-way looks like its end there (ports/control_plane.py, TalosNode), so what
-  arrives is held against the file's size.
+- The talosconfig is reread for each connection, because the certificates that Talos issues to pods expire after six
+  hours.
+- Talos reports neither etcd's cluster ID nor its revision. A hash of the Talos CA replaces the cluster ID, and revision
+  0 means unknown.
+- Talos does not expose HashKV. If etcd client certificates are configured, etcd is queried directly on the same node.
+  Otherwise, the hash can be computed from a second snapshot of that node.
 """
 
 from __future__ import annotations
@@ -81,12 +66,18 @@ _LONGEST_MARK = max(map(len, V2_MARKS))
 _DISCOVERY_SECONDS = 2.0
 _COPY_STALL_SECONDS = 30.0
 _CONFIG_CALL_SECONDS = 5.0
-_CONFIG_PATH = "/system/state/config.yaml"  # where Talos keeps it on the STATE partition
-_CONFIG_IDS = ("v1alpha1", "persistent")  # what is in force, else what lies on the disk
+_CONFIG_PATH = "/system/state/config.yaml"  # the path on the STATE partition
+_CONFIG_IDS = ("v1alpha1", "persistent")  # the active configuration, then the one stored on disk
 
 
 class TalosMemberFiles:
-    """`left` returns the seconds that are left for everything together."""
+    """Reads a member's data directory through the Talos API, which requires the os:admin role.
+
+    The API cannot seek, so the database, which may be several gigabytes, must be read from a snapshot instead. WAL
+    files are searched while they are streamed, because the operator has little memory and checks all nodes at once.
+
+    `remaining_seconds` returns the time left for all operations combined.
+    """
 
     def __init__(self, node: TalosNode, *, left: Callable[[], float], cancellation: Cancellation) -> None:
         self._node = node
@@ -102,81 +93,92 @@ class TalosMemberFiles:
         )
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
-        with closing(self._pieces(name)) as pieces:
+        with closing(self._pieces(name)) as chunks:
             if name.endswith(".wal") and limit_bytes is None:
-                return written_part(pieces)
-            found = bytearray()
-            for piece in pieces:
-                found += piece
-                if limit_bytes is not None and len(found) >= limit_bytes:
+                return written_part(chunks)
+            content = bytearray()
+            for chunk in chunks:
+                content += chunk
+                if limit_bytes is not None and len(content) >= limit_bytes:
                     break
-            del found[limit_bytes if limit_bytes is not None else len(found) :]
-            return bytes(found)
+            if limit_bytes is not None:
+                del content[limit_bytes:]
+            return bytes(content)
 
     def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        found: dict[str, int | None] = {}
+        offsets: dict[str, int | None] = {}
         for name in names:
-            with closing(self._pieces(name)) as pieces:
-                last = _last_mark(pieces)
-            if last is not None:
-                found[name] = last
-        return found
+            with closing(self._pieces(name)) as chunks:
+                offset = _last_mark(chunks)
+            if offset is not None:
+                offsets[name] = offset
+        return offsets
 
     def _pieces(self, name: str) -> Generator[bytes]:
-        """Yield a file as it arrives. Raises EtcdError behind the last piece where that was not all."""
+        """Yield the chunks of a file, then raise EtcdError if the download was truncated.
+
+        Talos reports a failed read as a normal end of file (see `TalosNode`), so the size is checked against the
+        directory listing.
+        """
         directory = "wal" if name.endswith(".wal") else "snap"
-        count = 0
+        received_bytes = 0
         path = f"{_MEMBER}/{directory}/{name}"
         with (
             self._node.read_stream(path, stall_deadline=_STALL_SECONDS, total_deadline=self._left()) as stream,
             self._cancellation.on_cancel(stream.cancel),
         ):
             for chunk in stream:
-                count += len(chunk.blob)
+                received_bytes += len(chunk.blob)
                 yield chunk.blob
         size = self._sizes[directory].get(name, 0)
-        if count < size:
+        if received_bytes < size:
             raise EtcdError(
-                f"the download of {name} was truncated after {count} of {size} bytes",
+                f"the download of {name} was truncated after {received_bytes} of {size} bytes",
                 subject=self._node.address,
                 next_step=hint("Try again. To check the node, run:", ShellCommand("etcd-dr doctor")),
             )
 
     def _listed(self, directory: str) -> Mapping[str, int]:
         path = f"{_MEMBER}/{directory}"
-        rows = self._node.list_directory(path, deadline=self._left())
-        if rows is None:
+        entries = self._node.list_directory(path, deadline=self._left())
+        if entries is None:
             raise EtcdError(
                 f"{path} does not exist",
                 subject=self._node.address,
                 next_step=hint("Check the state of etcd on this node:", ShellCommand("etcd-dr doctor")),
             )
-        return {row.name.rpartition("/")[2]: row.size_bytes for row in rows}
+        return {entry.name.rpartition("/")[2]: entry.size_bytes for entry in entries}
 
 
-def _last_mark(pieces: Iterable[bytes]) -> int | None:
-    """Return the offset of the last mark of a v2 request in what was written of a log file, None where it has none.
+def _last_mark(chunks: Iterable[bytes]) -> int | None:
+    """Return the offset of the last v2 request marker in the written part of a WAL file, or None if it has no marker.
 
-    A record begins with 8 bytes: its length, and in the last one how it is padded (wal/encoder.go).
-    Without a length there is no record.
+    Each record has an 8-byte header with a 7-byte length and a byte that encodes the padding (wal/encoder.go). A length
+    of zero marks the end of the written part.
     """
-    last: int | None = None
-    held, begin, record = b"", 0, 0  # the latter are offsets in the file: of what is held, and of the next record
-    for piece in pieces:
-        held += piece
-        at = max(map(held.rfind, V2_MARKS))
-        last = begin + at if at >= 0 else last
-        while record + 8 <= begin + len(held):
-            at = record - begin
-            size = int.from_bytes(held[at : at + 7], "little")
-            padding = held[at + 7]
+    marker_offset: int | None = None
+    buffer = b""
+    buffer_offset = 0
+    record_offset = 0
+    for chunk in chunks:
+        buffer += chunk
+        index = max(map(buffer.rfind, V2_MARKS))
+        if index >= 0:
+            marker_offset = buffer_offset + index
+
+        while record_offset + 8 <= buffer_offset + len(buffer):
+            index = record_offset - buffer_offset
+            size = int.from_bytes(buffer[index : index + 7], "little")
+            padding = buffer[index + 7]
             if not size:
-                return last
-            record += 8 + size + (padding & 7 if padding >> 7 else 0)
-        done = max(0, min(record - begin, len(held) - _LONGEST_MARK + 1))
-        held = held[done:]
-        begin = begin + done
-    return last
+                return marker_offset
+            record_offset += 8 + size + (padding & 7 if padding >> 7 else 0)
+
+        # Keep any header or marker that may continue in the next chunk.
+        consumed = max(0, min(record_offset - buffer_offset, len(buffer) - _LONGEST_MARK + 1))
+        buffer = buffer[consumed:]
+        buffer_offset += consumed
+    return marker_offset
 
 
 @dataclass(slots=True)
@@ -186,8 +188,10 @@ class _SharedConnection:
 
 
 class TalosNodes:
-    """Implements ports.control_plane.TalosFleet. `shares`: whoever opens a node that is open already
-    gets the same connection."""
+    """A `TalosFleet` implementation that connects to nodes with a talosconfig.
+
+    If `share_connections` is set, opening a node that is already open reuses its connection.
+    """
 
     def __init__(
         self,
@@ -205,11 +209,11 @@ class TalosNodes:
         self._lock = threading.Lock()
 
     def cluster_id(self) -> int:
-        """Return what stands for the cluster where etcd's own id is not known. Raises ConfigError."""
+        """Return a substitute for etcd's cluster ID. Raises ConfigError if the talosconfig is invalid."""
         return authority_id(self.context())
 
     def raise_if_not_admin(self) -> None:
-        """Raise AccessDenied unless the talosconfig has the role that a recovery needs. Raises ConfigError."""
+        """Raise AccessDenied unless the talosconfig has the os:admin role, or ConfigError if it is invalid."""
         context = self.context()
         if TalosRole.ADMIN not in own_certificate(context).roles:
             raise AccessDenied(
@@ -219,16 +223,21 @@ class TalosNodes:
             )
 
     def nodes(self) -> Sequence[str]:
+        """Return the node addresses from the configuration, the talosconfig or etcd's member list, in that order.
+
+        The talosconfig's endpoints are the last resort, because an endpoint may be a Service in front of several nodes,
+        or a VIP that disappears when etcd loses quorum.
+        """
         context = self.context()
-        named = self._section.nodes or context.nodes or self._discovered(context) or context.endpoints
-        if not named:
+        addresses = self._section.nodes or context.nodes or self._discovered(context) or context.endpoints
+        if not addresses:
             raise ConfigError(
                 f"talosconfig context {context.name!r} has no nodes or endpoints",
                 subject=context.origin,
                 next_step="Specify the control-plane nodes with --nodes IP,IP,IP, or set talos.nodes in the "
                 "configuration.",
             )
-        return tuple(dict.fromkeys(self.shown(text) for text in named))
+        return tuple(dict.fromkeys(self.shown(text) for text in addresses))
 
     def open(self, address: str) -> GrpclibTalosNode:
         node = parse_address(address)
@@ -251,7 +260,7 @@ class TalosNodes:
         return NodeConnection(first, context, clock=self._clock, others=others)
 
     def _leave(self, shared: _SharedConnection, user: object) -> None:
-        """Close the connection with its last user; safe to call twice."""
+        """Release a shared connection, and close it if this was its last user. This method is idempotent."""
         with self._lock:
             is_last = shared.users == {user}
             shared.users.discard(user)
@@ -259,23 +268,23 @@ class TalosNodes:
             shared.connection.close()
 
     def shown(self, text: str) -> str:
-        """Return an address in the form that names the node everywhere. Raises ConfigError."""
+        """Return the canonical form of a node address. Raises ConfigError if it is invalid."""
         address = parse_address(text)
         return address.host if self._section.forward else str(address)
 
     def context(self) -> TalosContext:
-        """Return the talosconfig as it is now. Raises ConfigError."""
-        found = find_talosconfig(self._environment, named=self._section.config_file)
-        return read_talosconfig(found, context=self._section.context)
+        """Read the talosconfig context from disk. Raises ConfigError if it is missing or invalid."""
+        path = find_talosconfig(self._environment, named=self._section.config_file)
+        return read_talosconfig(path, context=self._section.context)
 
     def _discovered(self, context: TalosContext) -> tuple[str, ...]:
-        """Return the hosts of the members' client URLs, or nothing where no endpoint answers now.
+        """Return the hosts of the members' client URLs, or an empty tuple if no endpoint responds.
 
-        All endpoints are asked at once, because without etcd each of them is silent until its deadline.
+        The endpoints are queried in parallel, because each request hangs until its timeout if etcd is down.
         """
         deadline = min(self._section.request_timeout.total_seconds(), _DISCOVERY_SECONDS)
 
-        def members_by(endpoint: str) -> tuple[str, ...]:
+        def query_hosts(endpoint: str) -> tuple[str, ...]:
             connection = NodeConnection(parse_address(endpoint), context, clock=self._clock)
             with closing(GrpclibTalosNode(connection)) as node:
                 try:
@@ -288,16 +297,18 @@ class TalosNodes:
         if not context.endpoints:
             return ()
         with ThreadPoolExecutor(len(context.endpoints), thread_name_prefix="discover") as pool:
-            return next((found for found in pool.map(members_by, context.endpoints) if found), ())
+            return next((hosts for hosts in pool.map(query_hosts, context.endpoints) if hosts), ())
 
 
 @dataclass(frozen=True, slots=True)
 class TalosConnector:
-    """Implements ports.etcd.EtcdConnector. Endpoints are nodes, written as `talos://10.0.0.2:50000`.
+    """An `EtcdConnector` whose endpoints are Talos nodes, such as `talos://10.0.0.2:50000`.
 
-    `etcd` reaches the same members by etcd's own API, where its certificates are configured. With `scratch`, a node's
-    HashKV is computed from a second snapshot of it. `is_lenient`: for snapshots, a node whose status our role may not
-    ask is good enough.
+    `etcd` connects to the same members directly, if etcd client certificates are configured. `scratch` enables
+    computing HashKV from a second snapshot.
+
+    If `is_lenient` is set, an unavailable status call results in an empty status, so that snapshots still work. Talos
+    before 1.5 has no such call, and versions before 1.9.6 and 1.10.1 deny it to the os:etcd:backup role.
     """
 
     fleet: TalosNodes
@@ -315,14 +326,14 @@ class TalosConnector:
         etcd = None
         if self.etcd is not None:
             host = parse_address(endpoint).host
-            same = next((url for url in self.etcd.endpoints if urlsplit(url).hostname == host), None)
-            etcd = self.etcd.connect(same) if same is not None else None
+            etcd_url = next((url for url in self.etcd.endpoints if urlsplit(url).hostname == host), None)
+            etcd = self.etcd.connect(etcd_url) if etcd_url is not None else None
         return TalosMember(node, endpoint, cluster_id, etcd, self.scratch, self.is_lenient)
 
 
 @dataclass(frozen=True, slots=True)
 class TalosMember:
-    """Implements ports.etcd.EtcdMember over one node, which it owns, and over etcd's own API on it, if configured."""
+    """An `EtcdMember` that uses a node's Talos API and, if configured, its etcd API. It owns both connections."""
 
     node: TalosNode
     endpoint: str
@@ -351,7 +362,7 @@ class TalosMember:
         try:
             members = self.node.etcd_members(local=not linearizable, deadline=deadline)
         except EtcdError:
-            # Talos asks its own etcd, but linearizably: without quorum there is no list, and still a snapshot.
+            # Even a local query is linearizable in Talos, so it fails without quorum. A snapshot is still possible.
             if not self.is_lenient or linearizable:
                 raise
             members = ()
@@ -382,10 +393,10 @@ class TalosMember:
             return boltdb.hash_kv(file.path, revision=revision or None, workers=1)
 
     def read(self, *, linearizable: bool, deadline: float) -> int:
-        """Talos reports no revision: the member list through quorum proves that there is one, and 0 is returned.
+        """Perform a read and return the revision, or 0 if only the Talos API is available.
 
-        This node's own etcd is asked, which reads its list linearizably (etcd: clientv3, MemberList): it has applied
-        what the quorum had. The list of any other member would leave it as far behind as it was.
+        Through Talos, this lists the members on the node's own etcd. That read is linearizable (etcd: clientv3,
+        MemberList), so it confirms that the cluster has quorum and that this member has caught up.
         """
         if self.etcd is not None:
             return self.etcd.read(linearizable=linearizable, deadline=deadline)
@@ -426,27 +437,31 @@ class TalosMember:
 
 
 def _may_not_ask(error: EtcdError) -> bool:
-    """Tell whether the call is one that this role or this release does not have: no fault of the member."""
+    """Return whether a call failed because of a missing role or an old Talos version, not a faulty member."""
     return error.context.get("reason") in ("role", "unimplemented")
 
 
 @dataclass(frozen=True, slots=True)
 class TalosMemberProbe:
-    """Implements ports.etcd.MemberProbe. What etcd's pages would tell is known as far as Talos publishes it."""
+    """A `MemberProbe` that is limited to the information that Talos publishes.
+
+    etcd's HTTP endpoints require etcd client certificates, so only the quota, the arguments and the Talos client
+    certificate are available.
+    """
 
     fleet: TalosNodes
 
     def visit(self, url: str, *, deadline: float) -> HttpProbe:
-        """Return the quota and the arguments that Talos starts etcd with; nothing where it does not answer."""
+        """Return etcd's quota and command-line arguments, or an empty result if Talos does not provide them."""
         try:
             with closing(self.fleet.open(url)) as node:
-                found = node.resource(ETCD_SPEC, "etcd", deadline=deadline)
+                resource = node.resource(ETCD_SPEC, "etcd", deadline=deadline)
         except (EtcdError, ConfigError):
             return HttpProbe()
-        if found is None:
+        if resource is None:
             return HttpProbe()
-        metrics = MemberMetrics(db_quota_bytes=float(etcd_quota_bytes(found.spec)))
-        return HttpProbe(metrics=Answer(metrics), command_line=Answer(started_with(found.spec)))
+        metrics = MemberMetrics(db_quota_bytes=float(etcd_quota_bytes(resource.spec)))
+        return HttpProbe(metrics=Answer(metrics), command_line=Answer(started_with(resource.spec)))
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> Answer[Certificate]:  # noqa: ARG002
         return NOT_ASKED
@@ -463,9 +478,9 @@ class TalosMemberProbe:
 
 @dataclass(frozen=True, slots=True)
 class MachineConfigs:
-    """Implements ports.machine.CompanionSource: the machine configuration of every node, as it was submitted.
+    """A `CompanionSource` that collects the original machine configuration of every Talos node.
 
-    A new machine needs it to become the old one. It holds the cluster's secrets, so Talos gives it to os:admin only.
+    The configuration is needed to replace a node. It contains the cluster's secrets, so reading it requires os:admin.
     """
 
     fleet: TalosFleet
@@ -473,7 +488,7 @@ class MachineConfigs:
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         files: list[CompanionFile] = []
         missing: list[MissingCompanion] = []
-        left = limits.total_bytes
+        remaining_bytes = limits.total_bytes
         try:
             addresses = self.fleet.nodes()
         except (EtcdError, ConfigError) as error:
@@ -486,30 +501,34 @@ class MachineConfigs:
                 body = _machine_config(self.fleet, address)
             except (EtcdError, ConfigError) as error:
                 reason = error.message
-            if body and (len(body) > left or len(files) >= limits.files):
+            if body and (len(body) > remaining_bytes or len(files) >= limits.files):
                 body = b""
                 reason = "the size or count limit for companion files was exceeded"
             host = _host_of(address)
             if body:
                 files.append(CompanionFile(companion_name(host, _CONFIG_PATH), 0o600, body))
-                left -= len(body)
+                remaining_bytes -= len(body)
             else:
                 missing.append(MissingCompanion(name=f"{host}{_CONFIG_PATH}", reason=reason))
         return GatheredFiles(tuple(files), tuple(missing))
 
 
 def _host_of(address: str) -> str:
-    """Return the node's address as companions name where they are from: its host, `:` of IPv6 written `-`."""
+    """Return the host of an address for use in a companion file name. IPv6 colons become hyphens."""
     host = address.rpartition(":")[0] if address.count(":") == 1 or address.startswith("[") else address
     return re.sub(r"[^A-Za-z0-9._-]", "-", host.strip("[]"))
 
 
 def _machine_config(fleet: TalosFleet, address: str) -> bytes:
-    """Return the YAML as it was submitted, or as the node shows it where it does not give the original (1.1)."""
+    """Return a node's machine configuration as submitted, or reserialized if the original is unavailable (Talos
+    1.1).
+    """
     with closing(fleet.open(address)) as node:
         for resource_id in _CONFIG_IDS:
-            found = node.resource(MACHINE_CONFIG, resource_id, deadline=_CONFIG_CALL_SECONDS)
-            if found is not None:
-                text = yaml.safe_dump(found.spec, sort_keys=False) if isinstance(found.spec, dict) else found.spec
-                return found.body or (text.encode() if isinstance(text, str) else b"")
+            resource = node.resource(MACHINE_CONFIG, resource_id, deadline=_CONFIG_CALL_SECONDS)
+            if resource is not None:
+                text = (
+                    yaml.safe_dump(resource.spec, sort_keys=False) if isinstance(resource.spec, dict) else resource.spec
+                )
+                return resource.body or (text.encode() if isinstance(text, str) else b"")
     return b""

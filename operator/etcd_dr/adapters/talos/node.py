@@ -1,15 +1,4 @@
-"""The calls to one node: requests out, our values in.
-
-A node's clock is read out of the lines that it logs about a call of ours, so that it asks nobody for the time:
-- Talos' own calls about the time ask a time server first. A node without time sync looks up Talos' default one in the
-  Internet for them, and fails where there is none (v1alpha1_time.go).
-- machined logs every call before it answers (pkg/grpc/middleware/log), so the moment in front of the line lies between
-  our question and its answer. From 1.5 on it has microseconds (siderolabs/talos#7491). Before that apid's log tells,
-  which lags by the way through a pipe: sometimes nothing is found there yet.
-- The line repeats what the caller sent along. A word that is made for one call tells its line from those of other
-  callers, of earlier looks, and of the time before a clock was set.
-- Talos knows no time zones: what it logs is UTC.
-"""
+"""Talos API calls for one node, with responses converted to domain types."""
 
 from __future__ import annotations
 
@@ -49,35 +38,34 @@ from etcd_dr.errors import AccessDenied, EtcdError
 from etcd_dr.hints import ShellCommand, hint
 
 MARK = "etcd-dr-call"
-"""The name under which a call carries its word."""
+"""The gRPC metadata key for the nonce that identifies a call in the node's logs."""
 LOGS = ("machined", "apid")
-"""The services whose logs tell, in the order in which to look."""
+"""The services whose logs are searched for the nonce, in order."""
 LINES = 300
-"""How many of the last lines to look at: each call leaves three, and the doctor makes some dozens at once."""
+"""The number of log lines to search. Each call logs three lines, and `doctor` makes dozens of calls at once."""
 
 _TIME = re.compile(r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d)(\.\d{1,6})?")
 _UPLOAD_PIECE_BYTES = 64 << 10
 _TEXT_LIMIT = 300
 _KUBECONFIG_BYTES = 1 << 20
-_LOG_BYTES = 2 << 20  # twice of what a node keeps (runtime/logging/circular.go): the newest lines come last
+_LOG_BYTES = 2 << 20  # twice the node's log buffer (runtime/logging/circular.go), so no new line is lost
 _NOTHING = common_pb2.Nothing()
 
 
-def reading_of_call(log: str, word: str, *, asked_at: float, answered_at: float) -> ClockReading | None:
-    """Return the clock by the line about the call that carried this word; None where no line, or none
-    with a time, does.
+def reading_of_call(log: str, nonce: str, *, asked_at: float, answered_at: float) -> ClockReading | None:
+    """Return a clock reading from the log line that contains `nonce`, or None if no such line has a timestamp.
 
-    `asked_at` and `answered_at` are Unix seconds by our clock.
+    `sent_at` and `received_at` are Unix times from the local clock. Talos always logs in UTC.
     """
     for line in reversed(log.splitlines()):
-        told, is_ours, _ = line.partition(f"{MARK}={word}")
-        found = _TIME.search(told) if is_ours else None
-        if found is not None:
+        prefix, marker, _ = line.partition(f"{MARK}={nonce}")
+        match = _TIME.search(prefix) if marker else None
+        if match is not None:
             try:
-                second = datetime.strptime(found[1], "%Y/%m/%d %H:%M:%S").replace(tzinfo=UTC).timestamp()
+                second = datetime.strptime(match[1], "%Y/%m/%d %H:%M:%S").replace(tzinfo=UTC).timestamp()
             except ValueError:
                 return None
-            fraction = found[2] or ""
+            fraction = match[2] or ""
             return ClockReading.between(
                 second + float(fraction or 0),
                 asked_at=asked_at,
@@ -88,8 +76,10 @@ def reading_of_call(log: str, word: str, *, asked_at: float, answered_at: float)
 
 
 class GrpclibTalosNode:
-    """Implements ports.control_plane.TalosActor over one connection, which it owns; where it does
-    not, `leave` says how it ends."""
+    """A `TalosActor` implementation that uses one gRPC connection.
+
+    `close` closes the connection. For a shared connection, pass `release`, which is called instead.
+    """
 
     def __init__(self, connection: NodeConnection, *, leave: Callable[[], None] | None = None) -> None:
         self._connection = connection
@@ -104,28 +94,28 @@ class GrpclibTalosNode:
         return self._connection.address.forward_to or self._connection.address.host
 
     def version(self, *, deadline: float) -> TalosVersion:
-        answer = self._item("Version", _NOTHING, deadline)
-        return TalosVersion(answer.version.tag, answer.platform.mode)
+        response = self._item("Version", _NOTHING, deadline)
+        return TalosVersion(response.version.tag, response.platform.mode)
 
     def services(self, *, deadline: float) -> tuple[ServiceReport, ...]:
         return tuple(_service(row) for row in self._item("ServiceList", _NOTHING, deadline).services)
 
     def etcd_status(self, *, deadline: float) -> MemberStatus:
-        answer: machine_pb2.EtcdMemberStatus = self._item("EtcdStatus", _NOTHING, deadline).member_status
+        response: machine_pb2.EtcdMemberStatus = self._item("EtcdStatus", _NOTHING, deadline).member_status
         return MemberStatus(
             cluster_id=0,
-            member_id=answer.member_id,
+            member_id=response.member_id,
             revision=0,
-            raft_term=answer.raft_term,
-            raft_index=answer.raft_index,
-            raft_applied_index=answer.raft_applied_index,
-            leader_id=answer.leader,
-            version=answer.protocol_version,  # what Talos calls the protocol's version is etcd's own
-            db_size_bytes=answer.db_size,
-            db_in_use_bytes=answer.db_size_in_use or None,
-            is_learner=answer.is_learner,
-            errors=tuple(answer.errors),
-            storage_version=answer.storage_version or None,
+            raft_term=response.raft_term,
+            raft_index=response.raft_index,
+            raft_applied_index=response.raft_applied_index,
+            leader_id=response.leader,
+            version=response.protocol_version,  # despite its name, this is the etcd version
+            db_size_bytes=response.db_size,
+            db_in_use_bytes=response.db_size_in_use or None,
+            is_learner=response.is_learner,
+            errors=tuple(response.errors),
+            storage_version=response.storage_version or None,
         )
 
     def etcd_members(self, *, local: bool, deadline: float) -> tuple[Member, ...]:
@@ -147,7 +137,8 @@ class GrpclibTalosNode:
         rows = self._item("EtcdAlarmList", _NOTHING, deadline).member_alarms
         return tuple(Alarm(row.member_id, kinds.get(row.alarm, f"UNKNOWN-{row.alarm}")) for row in rows)
 
-    def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002 - Talos' word
+    # Talos term
+    def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002
         request = state_pb2.GetRequest(namespace=kind.namespace, type=kind.type, id=id)
         try:
             return _resource(kind, self._of_state("Get", kind, request, deadline).resource)
@@ -184,9 +175,9 @@ class GrpclibTalosNode:
         return self._collect("Logs", request, limit_bytes=_LOG_BYTES, deadline=deadline).decode("utf-8", "replace")
 
     def kubeconfig(self, *, deadline: float) -> bytes:
-        packed = self._collect("Kubeconfig", _NOTHING, limit_bytes=_KUBECONFIG_BYTES, deadline=deadline)
+        compressed = self._collect("Kubeconfig", _NOTHING, limit_bytes=_KUBECONFIG_BYTES, deadline=deadline)
         try:
-            return kubeconfig_in(packed)
+            return kubeconfig_in(compressed)
         except ValueError as error:
             raise EtcdError(
                 f"Kubeconfig request failed: {error}",
@@ -198,17 +189,26 @@ class GrpclibTalosNode:
             ) from error
 
     def clock_reading(self, *, deadline: float) -> ClockReading:
+        """Read the node's clock from the log entry for a test call.
+
+        The Talos time API is not used, because it queries a time server and fails if none is reachable. A node without
+        time sync would contact the default server on the internet (v1alpha1_time.go).
+
+        machined logs each call before it responds (pkg/grpc/middleware/log), so the timestamp falls within the round
+        trip. It has microsecond precision from Talos 1.5 (siderolabs/talos#7491). Older versions need apid's log, which
+        can lag. A nonce distinguishes this call from other calls, including those before a clock change.
+        """
         clock = self._connection.clock
-        word = secrets.token_hex(8)
-        ends = clock.monotonic() + deadline
-        # In this order: whatever holds us up after the second line counts as a part of the round trip.
-        before = clock.monotonic()
-        asked_at = clock.now().timestamp()
-        self._ask(machine_grpc.MachineServiceStub, "Version", _NOTHING, deadline, sent={MARK: word})
-        answered_at = asked_at + clock.monotonic() - before
+        nonce = secrets.token_hex(8)
+        expires_at = clock.monotonic() + deadline
+        # Read the monotonic clock first, so that any delay after reading the wall clock counts as round-trip time.
+        started_at = clock.monotonic()
+        sent_at = clock.now().timestamp()
+        self._ask(machine_grpc.MachineServiceStub, "Version", _NOTHING, deadline, extra_metadata={MARK: nonce})
+        received_at = sent_at + clock.monotonic() - started_at
         for service in LOGS:
-            log = self.logs(service, lines=LINES, deadline=max(0.0, ends - clock.monotonic()))
-            reading = reading_of_call(log, word, asked_at=asked_at, answered_at=answered_at)
+            log = self.logs(service, lines=LINES, deadline=max(0.0, expires_at - clock.monotonic()))
+            reading = reading_of_call(log, nonce, asked_at=sent_at, answered_at=received_at)
             if reading is not None:
                 return reading
         host = f"[{self._host}]" if ":" in self._host else self._host
@@ -228,12 +228,14 @@ class GrpclibTalosNode:
         return self._stream("Read", machine_pb2.ReadRequest(path=path), stall_deadline, total_deadline)
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
-        # Pieces that are large enough to be fast and far below Talos' limit for a message (32 MiB).
+        # These messages are large enough to be efficient, and far below the 32 MiB limit in Talos.
         pieces = (
-            chunk[at : at + _UPLOAD_PIECE_BYTES] for chunk in chunks for at in range(0, len(chunk), _UPLOAD_PIECE_BYTES)
+            chunk[offset : offset + _UPLOAD_PIECE_BYTES]
+            for chunk in chunks
+            for offset in range(0, len(chunk), _UPLOAD_PIECE_BYTES)
         )
 
-        async def uploading(channel: Channel) -> Any:
+        async def upload(channel: Channel) -> Any:
             method = machine_grpc.MachineServiceStub(channel).EtcdRecover
             loop = asyncio.get_running_loop()
             async with method.open(timeout=deadline, metadata=self._connection.metadata) as stream:
@@ -242,11 +244,11 @@ class GrpclibTalosNode:
                         await stream.send_message(common_pb2.Data(bytes=piece))
                     await stream.end()
                 except ProtocolError as error:
-                    # The node has answered and closed its side; leaving the stream raises what it answered.
+                    # The node has responded and closed its side. Exiting the stream's context raises the node's error.
                     raise StreamTerminatedError(f"the node closed the stream: {error}") from error
                 return await stream.recv_message()
 
-        self._only("EtcdRecover", self._connection.ask("EtcdRecover", uploading, seconds=deadline))
+        self._only("EtcdRecover", self._connection.ask("EtcdRecover", upload, seconds=deadline))
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
         self._item("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=recover), deadline)
@@ -276,31 +278,40 @@ class GrpclibTalosNode:
     def close(self) -> None:
         self._leave()
 
-    def _ask(self, stub: Callable[[Channel], Any], method: str, request: Any, deadline: float, **named: Any) -> Any:
-        """Return the answer to one call. `named`: `call` where errors shall name it otherwise, `is_sensitive`, and
-        `sent`, what the call carries beside the request."""
-        sent = named.pop("sent", {})
+    def _ask(
+        self,
+        stub: Callable[[Channel], Any],
+        method: str,
+        request: Any,
+        deadline: float,
+        *,
+        call: str = "",
+        is_sensitive: bool = False,
+        extra_metadata: dict[str, str] | None = None,
+    ) -> Any:
+        """Call a gRPC method and return its response. `call` overrides the method name in errors."""
 
-        async def asking(channel: Channel) -> Any:
-            metadata = self._connection.metadata | sent  # which depends on the address that the channel leads to
+        async def send(channel: Channel) -> Any:
+            # The metadata depends on the address, which is not selected until the channel exists.
+            metadata = self._connection.metadata | (extra_metadata or {})
             return await getattr(stub(channel), method)(request, timeout=deadline, metadata=metadata)
 
-        return self._connection.ask(named.pop("call", method), asking, seconds=deadline, **named)
+        return self._connection.ask(call or method, send, seconds=deadline, is_sensitive=is_sensitive)
 
     def _of_state(self, method: str, kind: ResourceKind, request: Any, deadline: float) -> Any:
         call = f"{method} {kind.type}"
         return self._ask(state_grpc.StateStub, method, request, deadline, call=call, is_sensitive=kind.is_sensitive)
 
     def _item(self, call: str, request: Any, deadline: float) -> Any:
-        """Return the one item of an answer that wraps one for each node."""
+        """Call a MachineService method, and return this node's message from the response."""
         return self._only(call, self._ask(machine_grpc.MachineServiceStub, call, request, deadline))
 
-    def _only(self, call: str, answer: Any) -> Any:
-        if answer is None or not answer.messages:
+    def _only(self, call: str, response: Any) -> Any:
+        if response is None or not response.messages:
             raise EtcdError(
                 f"{call} request failed: the response is empty", subject=self.address, context={"call": call}
             )
-        item = answer.messages[0]
+        item = response.messages[0]
         if item.metadata.error:
             detail = _in_short(item.metadata.error)
             raise EtcdError(
@@ -326,30 +337,30 @@ class GrpclibTalosNode:
         return bytes(body[:limit_bytes])
 
 
-def kubeconfig_in(packed: bytes) -> bytes:
-    """Return the kubeconfig out of a gzipped tar, which may end with its content.
+def kubeconfig_in(compressed: bytes) -> bytes:
+    """Extract the kubeconfig from a gzipped tar archive. Raises ValueError if the archive is invalid.
 
-    Talos writes no padding and no closing blocks after it (v1alpha1_server.go, Kubeconfig), so nothing is read
-    beyond the file. Raises ValueError, which says what is wrong with the archive.
+    Talos omits the tar padding and end-of-archive blocks (v1alpha1_server.go, Kubeconfig), so this function does not
+    read past the file's content.
     """
-    unzipping = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
-    has_begun = False
+    decompressor = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
+    has_entries = False
     try:
-        tar = unzipping.decompress(packed, _KUBECONFIG_BYTES)
+        tar = decompressor.decompress(compressed, _KUBECONFIG_BYTES)
         with tarfile.open(fileobj=io.BytesIO(tar), mode="r:") as archive:
             while (entry := archive.next()) is not None:
-                has_begun = True
+                has_entries = True
                 if entry.isfile() and entry.name.removeprefix("./") == "kubeconfig":
                     content = tar[entry.offset_data : entry.offset_data + entry.size]
                     if len(content) < entry.size:
                         raise ValueError(f"the kubeconfig is truncated after {len(content)} of {entry.size} bytes")
-                    if not unzipping.eof:
+                    if not decompressor.eof:
                         raise ValueError("the gzip archive is truncated")
                     return content
     except zlib.error as error:
         raise ValueError("the response is not a valid gzip archive") from error
     except tarfile.TarError as error:
-        if not has_begun:
+        if not has_entries:
             reason = "the response is truncated or is not a tar archive" if tar else "the response is empty"
             raise ValueError(reason) from error
     raise ValueError("the response does not contain a kubeconfig")
@@ -359,12 +370,12 @@ def _is_unknown_type(error: EtcdError) -> bool:
     return isinstance(error, AccessDenied) and "is not supported" in str(error.context.get("detail", ""))
 
 
-def _moment(stamp: common_pb2.Timestamp) -> datetime | None:
-    """Return an aware UTC moment; None for a stamp that was not set or is none."""
-    if not stamp.seconds:
+def _moment(timestamp: common_pb2.Timestamp) -> datetime | None:
+    """Convert a protobuf timestamp to a UTC datetime, or return None if it is unset or out of range."""
+    if not timestamp.seconds:
         return None
     try:
-        return datetime.fromtimestamp(stamp.seconds + stamp.nanos / 1e9, UTC)
+        return datetime.fromtimestamp(timestamp.seconds + timestamp.nanos / 1e9, UTC)
     except (ValueError, OverflowError, OSError):
         return None
 
@@ -375,13 +386,15 @@ def _service(row: machine_pb2.ServiceInfo) -> ServiceReport:
         state=row.state,
         is_healthy=None if row.health.unknown else row.health.healthy,
         last_message=_in_short(row.health.last_message),
-        events=tuple(ServiceEvent(e.state, _in_short(e.msg), _moment(e.ts)) for e in row.events.events),
+        events=tuple(ServiceEvent(event.state, _in_short(event.msg), _moment(event.ts)) for event in row.events.events),
     )
 
 
 def _in_short(text: str) -> str:
-    """Return a text as one line, and of a long one both ends: Talos lists every error of many
-    attempts, and the last one says how it ended."""
+    """Shorten a message to one line by removing its middle.
+
+    Talos lists the errors of all attempts, so the end of the message contains the final outcome.
+    """
     text = one_line(text)
     half = _TEXT_LIMIT // 2
     return text if len(text) <= _TEXT_LIMIT else f"{text[:half]}…{text[-half:]}"
@@ -397,7 +410,7 @@ def _file_entry(row: machine_pb2.FileInfo) -> FileEntry:
 
 
 def _resource(kind: ResourceKind, row: state_pb2.Resource) -> TalosResource:
-    """Return the resource; what is not YAML stays a text."""
+    """Convert a COSI resource to a `TalosResource`. A spec that is not valid YAML is kept as a string."""
     try:
         spec: Any = yaml.safe_load(row.spec.yaml_spec) if row.spec.yaml_spec else None
     except (yaml.YAMLError, RecursionError):
@@ -406,16 +419,16 @@ def _resource(kind: ResourceKind, row: state_pb2.Resource) -> TalosResource:
 
 
 def _first_field(body: bytes) -> bytes:
-    """Return field 1 of a protobuf message where that is bytes; empty for anything else."""
+    """Return field 1 of a protobuf message if it comes first and is length-delimited, or else empty bytes."""
     if len(body) < 2 or body[0] != 0x0A:
         return b""
     size = 0
     shift = 0
-    at = 1
-    while at < len(body) and shift < 35:
-        size |= (body[at] & 0x7F) << shift
+    offset = 1
+    while offset < len(body) and shift < 35:
+        size |= (body[offset] & 0x7F) << shift
         shift += 7
-        at += 1
-        if body[at - 1] < 0x80:
-            return body[at : at + size] if at + size <= len(body) else b""
+        offset += 1
+        if body[offset - 1] < 0x80:
+            return body[offset : offset + size] if offset + size <= len(body) else b""
     return b""

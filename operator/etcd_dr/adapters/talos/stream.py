@@ -1,19 +1,13 @@
-"""Streams of a Talos node: read in the loop's thread as fast as they come, and handed over in batches.
+"""Streaming downloads from a Talos node.
 
-- Messages are gathered to batches of 256 KiB before they cross to the consumer's thread: handing over 300,000 of them
-  one by one would cost more than reading them. The first one crosses at once.
-- At most some MiB wait for the consumer; then reading pauses, and HTTP/2's flow control slows the node down.
-- Silence is counted only while we wait for the node, never while the consumer is busy.
-- What happened on the way is carried to the consumer after the batches that came before it.
-- grpclib awaits each message twice, acknowledges each to HTTP/2's flow control, and copies it through a buffer; for
-  messages of 1 KiB that is a third of all the work. Here one wait takes whatever lies in the buffer, acknowledges it
-  together and cuts it into messages. That reaches behind grpclib's public face (its buffer's queue). Where a later
-  grpclib has none, `bulk_source` returns None, and messages are read one by one; a test holds both ways to the same
-  answers.
-- Such a stream keeps the loop's thread busy in Python almost without a pause. What hashes, writes and compresses the
-  data needs the interpreter for an instant only, many times a second, and waits for it up to 5 ms each time
-  (sys.setswitchinterval). With turns of half a millisecond (`quick_turns`) a snapshot is received as fast as it is
-  read; the switches cost nothing that could be measured (tests/bench/bench_talos.py).
+- The event loop thread reads messages and passes them to the consumer thread in 256 KiB batches. Passing each 1 KiB
+  message separately would cost more than reading it. The first message is passed immediately.
+- Reading pauses when a few MiB are queued, and HTTP/2 flow control then slows down the node.
+- The stall timeout runs only while waiting for the node, not while waiting for the consumer.
+- An error is raised after the consumer has received all earlier batches.
+- grpclib's overhead per message accounts for a third of the work, so `BulkSource` drains its private buffer directly.
+  If a grpclib version does not have that buffer, messages are read one at a time. A test checks that both methods
+  return the same data.
 """
 
 from __future__ import annotations
@@ -39,7 +33,7 @@ from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, MemberTimeout, Str
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import SnapshotChunk
 
-_HEADER_BYTES = 5  # a flag for compression, then the length (gRPC over HTTP/2: Length-Prefixed-Message)
+_HEADER_BYTES = 5  # a compression flag and the length (gRPC over HTTP/2: Length-Prefixed-Message)
 _LARGEST_MESSAGE = 64 << 20
 _TURN_SECONDS = 0.0005
 _lock = threading.Lock()
@@ -50,71 +44,75 @@ _WAITING_BYTES = 4 << 20
 
 
 class BrokenFraming(ProtocolError):
-    """The messages do not fit together: the stream ended within one, or it is none of gRPC's."""
+    """The stream was truncated in the middle of a message, or it does not use supported gRPC framing."""
 
 
 class MessageCutter:
-    """Cuts a stream of bytes into messages."""
+    """Splits a byte stream into length-prefixed gRPC messages."""
 
     def __init__(self) -> None:
         self._rest = b""
 
     def cut(self, data: bytes) -> list[bytes]:
-        """Return the messages that are whole by now. Raises BrokenFraming."""
-        whole = self._rest + data if self._rest else data
-        found = []
-        at = 0
-        size = len(whole)
-        while size - at >= _HEADER_BYTES:
-            length = int.from_bytes(whole[at + 1 : at + _HEADER_BYTES], "big")
-            if whole[at] or length > _LARGEST_MESSAGE:
+        """Consume `data` and return the messages that are now complete. Raises BrokenFraming on an invalid header."""
+        buffer = self._rest + data if self._rest else data
+        messages = []
+        offset = 0
+        size = len(buffer)
+        while size - offset >= _HEADER_BYTES:
+            length = int.from_bytes(buffer[offset + 1 : offset + _HEADER_BYTES], "big")
+            if buffer[offset] or length > _LARGEST_MESSAGE:
                 raise BrokenFraming("unsupported gRPC message (compressed or too large)")
-            end = at + _HEADER_BYTES + length
+            end = offset + _HEADER_BYTES + length
             if end > size:
                 break
-            found.append(whole[at + _HEADER_BYTES : end])
-            at = end
-        self._rest = whole[at:]
-        return found
+            messages.append(buffer[offset + _HEADER_BYTES : end])
+            offset = end
+        self._rest = buffer[offset:]
+        return messages
 
     def finish(self) -> None:
-        """Raise BrokenFraming where a message was begun and not ended."""
+        """Raise BrokenFraming if an incomplete message remains."""
         if self._rest:
             raise BrokenFraming("the stream ended in the middle of a message")
 
 
 @dataclass(frozen=True, slots=True)
 class BulkSource:
-    """grpclib's buffer of one stream: its queue, how data is acknowledged, and what turns a lost connection into an
-    error out of a wait."""
+    """Direct access to grpclib's receive buffer for one stream.
+
+    `acknowledge` reports consumed bytes to HTTP/2 flow control. `guard` interrupts a wait if the connection is lost.
+    """
 
     queue: asyncio.Queue[Any]
     acknowledge: Callable[[int], None]
     guard: AbstractContextManager[Any]
 
     async def take(self) -> bytes | None:
-        """Return all that has arrived, waiting for the first of it; None at the end."""
+        """Wait for data and return all buffered bytes, or None at the end of the stream."""
         with self.guard:
             first = await self.queue.get()
-        pieces = [first.data]
-        acknowledged = first.ack_size
-        is_ended = not first.ack_size
-        while not is_ended and not self.queue.empty():
-            item = self.queue.get_nowait()
-            if item.ack_size:
-                pieces.append(item.data)
-                acknowledged += item.ack_size
-            else:
-                self.queue.put_nowait(item)  # the end is reported once the data is taken
-                break
-        if is_ended:
+        if not first.ack_size:
             return None
+
+        chunks = [first.data]
+        acknowledged = first.ack_size
+        while not self.queue.empty():
+            item = self.queue.get_nowait()
+            if not item.ack_size:
+                self.queue.put_nowait(item)  # leave the end-of-stream marker for the next call
+                break
+            chunks.append(item.data)
+            acknowledged += item.ack_size
         self.acknowledge(acknowledged)
-        return b"".join(pieces) if len(pieces) > 1 else pieces[0]
+        return b"".join(chunks) if len(chunks) > 1 else chunks[0]
 
 
 def bulk_source(stream: Stream[Any, Any]) -> BulkSource | None:
-    """Return the buffer behind a stream whose initial metadata has been received, None where there is none such."""
+    """Return a stream's receive buffer, or None if it cannot be accessed safely.
+
+    The stream's initial metadata must already have been received.
+    """
     inner = getattr(stream, "_stream", None)
     buffer = getattr(inner, "buffer", None)
     queue = getattr(buffer, "_unacked", None)
@@ -128,8 +126,13 @@ def bulk_source(stream: Stream[Any, Any]) -> BulkSource | None:
 
 @contextmanager
 def quick_turns() -> Iterator[None]:
-    """Shorten the turns while any stream is open; the last one that ends brings back what was set before."""
-    global _streams, _before  # noqa: PLW0603 - the interval is the interpreter's, so there is one of it
+    """Shorten the interpreter's thread switch interval until the last open stream closes.
+
+    A stream keeps the event loop thread busy in Python code. The threads that hash, compress and write the data need
+    the GIL briefly but often, and by default they wait up to 5 ms each time. A 0.5 ms interval removes this bottleneck
+    at no measurable cost (tests/bench/bench_talos.py).
+    """
+    global _streams, _before  # noqa: PLW0603 - the switch interval is process-wide
     with _lock:
         if _streams == 0:
             _before = sys.getswitchinterval()
@@ -145,7 +148,7 @@ def quick_turns() -> Iterator[None]:
 
 
 class TalosStream:
-    """Implements ports.etcd.SnapshotStream over a call that streams `common.Data`."""
+    """A `SnapshotStream` implementation for Talos calls that stream `common.Data` messages."""
 
     def __init__(
         self,
@@ -207,46 +210,49 @@ class TalosStream:
             raise self._translated(self._handover.failure) from self._handover.failure
 
     async def _read(self) -> None:
-        """Pump messages until the stream ends; runs in the loop's thread."""
+        """Receive all messages and pass the outcome to the consumer. This runs in the event loop thread."""
         failure: BaseException | None = None
-        watch = _Watch(self._stall_deadline, asyncio.current_task())
+        watchdog = _Watch(self._stall_deadline, asyncio.current_task())
         try:
-            await self._receive(watch)
+            await self._receive(watchdog)
         except asyncio.CancelledError as error:
-            failure = _Stalled() if watch.has_fired else error
-        except Exception as error:  # noqa: BLE001 - carried to the consumer's thread and translated there
+            failure = _Stalled() if watchdog.has_fired else error
+        except Exception as error:  # noqa: BLE001 - translated in the consumer thread
             failure = error
         finally:
-            watch.stop()
+            watchdog.stop()
         self._handover.finish(failure)
 
-    async def _receive(self, watch: _Watch) -> None:
+    async def _receive(self, watchdog: _Watch) -> None:
         channel = await self._connection.channel()
         path = f"/machine.MachineService/{self._call}"
         method: UnaryStreamMethod[Any, Any] = UnaryStreamMethod(channel, path, type(self._request), RawChunk)
-        handover = self._handover
+        queue = self._handover
         pending = []
         pending_bytes = 0
-        least = 1
-        left = max(0.001, self._ends_at - self._connection.clock.monotonic())
-        async with asyncio.timeout(left), method.open(timeout=left, metadata=self._connection.metadata) as stream:
+        min_batch_bytes = 1
+        remaining_seconds = max(0.001, self._ends_at - self._connection.clock.monotonic())
+        async with (
+            asyncio.timeout(remaining_seconds),
+            method.open(timeout=remaining_seconds, metadata=self._connection.metadata) as stream,
+        ):
             await stream.send_message(self._request, end=True)
             async for messages in _messages(stream, in_bulk=self._in_bulk):
-                watch.saw_something = True
+                watchdog.saw_something = True
                 pending += messages
                 pending_bytes += sum(map(len, messages))
-                if pending_bytes >= least:
+                if pending_bytes >= min_batch_bytes:
                     self._received_bytes += pending_bytes
-                    handover.put(pending, pending_bytes)
+                    queue.put(pending, pending_bytes)
                     pending = []
                     pending_bytes = 0
-                    least = _BATCH_BYTES
-                    if handover.is_full:
-                        watch.is_paused = True
-                        await handover.wait_for_room()
-                        watch.is_paused = False
+                    min_batch_bytes = _BATCH_BYTES
+                    if queue.is_full:
+                        watchdog.is_paused = True
+                        await queue.wait_for_room()
+                        watchdog.is_paused = False
             self._received_bytes += pending_bytes
-            handover.put(pending, pending_bytes)
+            queue.put(pending, pending_bytes)
 
     def _translated(self, error: BaseException) -> EtcdDrError:
         received = self._received_bytes
@@ -270,17 +276,17 @@ class TalosStream:
                 reason="deadline",
             )
         if isinstance(error, GRPCError) and received:
-            said = detail_of(error)
+            node_message = detail_of(error)
             status = error.status.name
             return self._failed(
                 StreamBroken,
-                f"the node aborted the {self._call} stream after {received} bytes: {said or status.lower()}",
+                f"the node aborted the {self._call} stream after {received} bytes: {node_message or status.lower()}",
                 hint("Use another node. To check the nodes, run:", ShellCommand("etcd-dr doctor")),
                 grpc_status=status,
-                detail=said,
+                detail=node_message,
             )
         if isinstance(error, ForwardedError | BrokenFraming | DecodeError | AssertionError):
-            # The library asserts that a message is as long as it said: a connection that ended within one.
+            # grpclib raises AssertionError if the connection closes in the middle of a message.
             detail = str(error) or "the connection was closed in the middle of a message"
             return self._failed(StreamBroken, f"the {self._call} stream failed: {detail}")
         if isinstance(error, asyncio.CancelledError):
@@ -289,13 +295,13 @@ class TalosStream:
             return self._connection.explain(error, call=self._call, seconds=self._total_deadline)
         raise error
 
-    def _failed(self, kind: type[EtcdError], message: str, next_step: str = "", **evidence: str) -> EtcdError:
+    def _failed(self, error_class: type[EtcdError], message: str, next_step: str = "", **details: str) -> EtcdError:
         context: dict[str, str | int | float | bool | None] = {
             "call": self._call,
             "received_bytes": self._received_bytes,
-            **evidence,
+            **details,
         }
-        return kind(message, subject=str(self._connection), next_step=next_step, context=context)
+        return error_class(message, subject=str(self._connection), next_step=next_step, context=context)
 
     def _cancellation(self) -> Cancelled:
         return Cancelled(
@@ -306,18 +312,18 @@ class TalosStream:
 
 
 async def _messages(stream: Stream[Any, Any], *, in_bulk: bool) -> AsyncIterator[list[bytes]]:
-    """Yield messages as they come: several at once where grpclib lets us take them so."""
+    """Yield lists of message payloads, reading in bulk if that is enabled and grpclib allows it."""
     await stream.recv_initial_metadata()
     source = bulk_source(stream) if in_bulk else None
     if source is None:
         while (message := await stream.recv_message()) is not None:
             yield [message]
         return
-    cutter = MessageCutter()
+    splitter = MessageCutter()
     while (data := await source.take()) is not None:
-        if messages := cutter.cut(data):
+        if messages := splitter.cut(data):
             yield [chunk_of(message) for message in messages]
-    cutter.finish()
+    splitter.finish()
 
 
 class _Stalled(Exception):
@@ -325,7 +331,7 @@ class _Stalled(Exception):
 
 
 class _Watch:
-    """Cancels a task of the running loop when nothing was seen for a while; a look per period is exact enough."""
+    """Cancels an asyncio task if there has been no activity for `seconds`."""
 
     def __init__(self, seconds: float, task: asyncio.Task[Any] | None) -> None:
         self.saw_something = False
@@ -333,14 +339,15 @@ class _Watch:
         self.has_fired = False
         self._loop = asyncio.get_running_loop()
         self._task = task
-        # Looking four times a period, a stall is noticed after 1 to 1.25 periods.
+        # With four checks per timeout, a stall is detected after 1 to 1.25 times the timeout.
         self._looks_left = self._looks = 4
         self._step = seconds / self._looks
         self._timer = self._loop.call_later(self._step, self._look)
 
     def _look(self) -> None:
         if self.saw_something or self.is_paused:
-            self.saw_something, self._looks_left = False, self._looks
+            self.saw_something = False
+            self._looks_left = self._looks
         else:
             self._looks_left -= 1
         if self._looks_left <= 0 and self._task is not None:
@@ -354,7 +361,7 @@ class _Watch:
 
 
 class _Handover:
-    """Batches on their way from the loop's thread to the consumer's."""
+    """A bounded queue that passes batches from the event loop thread to the consumer thread."""
 
     def __init__(self) -> None:
         self.failure: BaseException | None = None
@@ -376,7 +383,7 @@ class _Handover:
                 self._changed.notify()
 
     def finish(self, failure: BaseException | None) -> None:
-        """Let the consumer come to the end; the first call counts."""
+        """Mark the end of the stream, with an optional error. Only the first call has an effect."""
         with self._changed:
             if not self._is_finished:
                 self._is_finished = True
@@ -384,22 +391,22 @@ class _Handover:
                 self._changed.notify()
 
     def take(self) -> list[bytes] | None:
-        """Return the next batch, waiting for it; None at the end."""
+        """Wait for the next batch and return it, or return None at the end of the stream."""
         with self._changed:
             self._changed.wait_for(lambda: self._batches or self._is_finished)
             if not self._batches:
                 return None
-            batch, count_bytes = self._batches.popleft()
-            self._waiting_bytes -= count_bytes
+            batch, size_bytes = self._batches.popleft()
+            self._waiting_bytes -= size_bytes
             return batch
 
     def make_room(self) -> None:
-        """Wake the reader if there is room; in the loop's thread."""
+        """Wake the producer if the queue is not full. Call this only in the event loop thread."""
         if not self.is_full:
             self._room.set()
 
     async def wait_for_room(self) -> None:
-        """Pause until the consumer has taken something; in the loop's thread."""
+        """Wait until the queue is no longer full. Call this only in the event loop thread."""
         self._room.clear()
         while self.is_full:
             await self._room.wait()

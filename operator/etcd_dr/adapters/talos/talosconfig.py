@@ -1,11 +1,10 @@
-"""What is needed to reach a node: talosconfig found where talosctl finds it, addresses, and the TLS that Talos uses.
+"""Parsing of talosconfig files and node addresses, and the TLS setup for the Talos API.
 
-- Keys are base64 of PEM, and the private key's PEM says `ED25519 PRIVATE KEY` around a PKCS#8 body, which OpenSSL does
-  not know: it is rewritten to `PRIVATE KEY` (siderolabs/crypto, x509.go).
-- A context of Omni signs each request with a key of its own (`auth.siderov1`) and has no certificate: it is refused.
-- Reading never creates anything. Go clients make an empty ~/.talos/config instead and fail over that.
-- Talos' certificates have Ed25519 keys. OpenSSL, which Python's ssl stands on, verifies them; gRPC's own TLS does not
-  (grpc/grpc#24252), which is why nothing here is grpcio's.
+- Credentials are base64-encoded PEM. The private key is PKCS#8 with the label `ED25519 PRIVATE KEY` (siderolabs/crypto,
+  x509.go). OpenSSL does not recognize that label, so it is changed to `PRIVATE KEY`.
+- Omni contexts (`auth.siderov1`) are rejected, because they sign each request instead of using a client certificate.
+- Unlike the Go client, this module never creates an empty ~/.talos/config.
+- Talos certificates have Ed25519 keys. Python's `ssl` module supports them, but grpcio does not (grpc/grpc#24252).
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ _KEY_HEADER = re.compile(r"-----(BEGIN|END) ED25519 PRIVATE KEY-----")
 
 @dataclass(frozen=True, slots=True)
 class TalosContext:
-    """One context. `origin` is the file, for errors; PEM texts are as OpenSSL reads them."""
+    """A talosconfig context with its credentials decoded to standard PEM. `origin` identifies the file in errors."""
 
     name: str
     endpoints: tuple[str, ...]
@@ -54,41 +53,47 @@ class TalosContext:
 
 
 def find_talosconfig(environment: Mapping[str, str], *, named: Path | None = None, home: Path | None = None) -> Path:
-    """Return the file that was named, or the first that exists of talosctl's places. Raises ConfigError."""
-    places = [named] if named is not None else _places(environment, home)
-    found = next((place for place in places if place.is_file()), None)
-    if found is None:
+    """Return the path of the talosconfig, searching talosctl's default locations unless `explicit_path` is set.
+
+    Raises ConfigError if no file exists.
+    """
+    candidates = [named] if named is not None else _places(environment, home)
+    path = next((candidate for candidate in candidates if candidate.is_file()), None)
+    if path is None:
         raise ConfigError(
-            f"talosconfig not found (searched: {', '.join(map(str, places))})",
+            f"talosconfig not found (searched: {', '.join(map(str, candidates))})",
             subject="talos",
             next_step="Specify the file with --talosconfig FILE, talos.config_file or TALOSCONFIG. In a pod, mount "
             "the Secret that a talos.dev ServiceAccount creates (see deploy/talos/).",
         )
-    return found
+    return path
 
 
 def _places(environment: Mapping[str, str], home: Path | None) -> list[Path]:
-    said = environment.get("TALOSCONFIG")
-    if said:
-        return [Path(said)]
+    configured = environment.get("TALOSCONFIG")
+    if configured:
+        return [Path(configured)]
     talos_home = environment.get("TALOS_HOME")
     if talos_home:
         return [Path(talos_home) / "config", IN_CLUSTER_FILE]
     try:
         return [(home or Path.home()) / ".talos" / "config", IN_CLUSTER_FILE]
-    except RuntimeError:  # a user without a name, and no HOME
+    except RuntimeError:  # HOME is unset, and the user has no passwd entry
         return [IN_CLUSTER_FILE]
 
 
 def read_talosconfig(path: Path, *, context: str | None = None) -> TalosContext:
-    """Return one context of a file: the one named, else the one it names itself. Raises ConfigError."""
-    readable = "Make the file readable by the user that runs etcd-dr."
-    body = read_named(path, "the talosconfig", kind=ConfigError, limit_bytes=_MAX_BYTES + 1, next_step=readable)
+    """Read the given or current context from a talosconfig. Raises ConfigError if it is unreadable or invalid."""
+    next_step = "Make the file readable by the user that runs etcd-dr."
+    body = read_named(path, "the talosconfig", kind=ConfigError, limit_bytes=_MAX_BYTES + 1, next_step=next_step)
     return parse_talosconfig(as_utf8(body).decode("utf-8", "replace"), origin=str(path), context=context)
 
 
 def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> TalosContext:
-    """Return one context of a talosconfig. Raises ConfigError, which says why and never shows a key."""
+    """Parse the given or current context of a talosconfig.
+
+    Raises ConfigError if it is invalid. The error never includes key material.
+    """
     try:
         document = yaml.safe_load(text)
     except (yaml.YAMLError, RecursionError) as error:
@@ -96,29 +101,32 @@ def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> 
     contexts = document.get("contexts") if isinstance(document, dict) else None
     if not isinstance(contexts, dict) or not contexts:
         raise _unusable(origin, "the talosconfig has no contexts")
-    name = context or str(document.get("context") or "") or (str(next(iter(contexts))) if len(contexts) == 1 else "")
-    chosen = contexts.get(name)
-    if not isinstance(chosen, dict):
-        known = ", ".join(sorted(map(str, contexts)))[:200]
+
+    name = context or str(document.get("context") or "")
+    if not name and len(contexts) == 1:
+        name = str(next(iter(contexts)))
+    entry = contexts.get(name)
+    if not isinstance(entry, dict):
+        available = ", ".join(sorted(map(str, contexts)))[:200]
         raise _unusable(
             origin,
             f"the talosconfig has no context {name!r}" if name else "the talosconfig has no current context",
-            f"Select one of the available contexts: {known}.",
+            f"Select one of the available contexts: {available}.",
         )
-    _refuse_other_logins(chosen, name, origin)
+    _refuse_other_logins(entry, name, origin)
     return TalosContext(
         name=name,
-        endpoints=_texts(chosen.get("endpoints")) or _texts(chosen.get("target")),
-        nodes=_texts(chosen.get("nodes")),
-        ca_pem=_pem(chosen, "ca", name, origin),
-        cert_pem=_pem(chosen, "crt", name, origin),
-        key_pem=_KEY_HEADER.sub(r"-----\1 PRIVATE KEY-----", _pem(chosen, "key", name, origin)),
+        endpoints=_texts(entry.get("endpoints")) or _texts(entry.get("target")),
+        nodes=_texts(entry.get("nodes")),
+        ca_pem=_pem(entry, "ca", name, origin),
+        cert_pem=_pem(entry, "crt", name, origin),
+        key_pem=_KEY_HEADER.sub(r"-----\1 PRIVATE KEY-----", _pem(entry, "key", name, origin)),
         origin=origin,
     )
 
 
-def _refuse_other_logins(chosen: Mapping[str, Any], name: str, origin: str) -> None:
-    auth = chosen.get("auth")
+def _refuse_other_logins(entry: Mapping[str, Any], name: str, origin: str) -> None:
+    auth = entry.get("auth")
     if isinstance(auth, dict) and "siderov1" in auth:
         raise _unusable(
             origin,
@@ -132,7 +140,7 @@ def _refuse_other_logins(chosen: Mapping[str, Any], name: str, origin: str) -> N
         )
     if isinstance(auth, dict) and auth.get("basic"):
         raise _unusable(origin, f"context {name!r} uses password authentication, which Talos nodes do not support")
-    if chosen.get("proxy-url"):
+    if entry.get("proxy-url"):
         raise _unusable(
             origin,
             f"context {name!r} uses proxy-url, which etcd-dr does not support",
@@ -146,8 +154,8 @@ def _texts(value: object) -> tuple[str, ...]:
     return tuple(str(item) for item in value if item) if isinstance(value, list) else ()
 
 
-def _pem(chosen: Mapping[str, Any], key: str, name: str, origin: str) -> str:
-    encoded = chosen.get(key)
+def _pem(entry: Mapping[str, Any], key: str, name: str, origin: str) -> str:
+    encoded = entry.get(key)
     if not isinstance(encoded, str) or not encoded:
         raise _unusable(origin, f"context {name!r} has no {key} field")
     try:
@@ -159,13 +167,13 @@ def _pem(chosen: Mapping[str, Any], key: str, name: str, origin: str) -> str:
     return pem
 
 
-def _pem_unusable(context: TalosContext, what: str) -> ConfigError:
-    return _unusable(context.origin, f"context {context.name!r}: {what}")
+def _pem_unusable(context: TalosContext, message: str) -> ConfigError:
+    return _unusable(context.origin, f"context {context.name!r}: {message}")
 
 
-def _unusable(origin: str, what: str, next_step: str = "") -> ConfigError:
+def _unusable(origin: str, message: str, next_step: str = "") -> ConfigError:
     return ConfigError(
-        what,
+        message,
         subject=origin,
         next_step=next_step
         or hint(
@@ -177,7 +185,7 @@ def _unusable(origin: str, what: str, next_step: str = "") -> ConfigError:
 
 @dataclass(frozen=True, slots=True)
 class NodeAddress:
-    """`forward_to` is the node that the one at host and port shall pass calls on to; empty: none."""
+    """The address of a Talos API endpoint. If `forward_to` is set, the endpoint forwards calls to that node."""
 
     host: str
     port: int = API_PORT
@@ -188,16 +196,16 @@ class NodeAddress:
 
 
 def parse_address(text: str) -> NodeAddress:
-    """Return the address. Without a port it is 50000, and 443 for `https://host`, as Talos' own client has it.
+    """Parse the address of a Talos node. Raises ConfigError if it is invalid.
 
-    The client URL of an etcd member (`https://host:2379`) is that node's API: nothing else listens there. Raises
-    ConfigError.
+    As in the Talos client, the default port is 50000, or 443 for `https://host`. An etcd client URL (port 2379) is
+    mapped to the Talos API on the same host.
     """
-    written = text.strip().removeprefix("talos://")
-    if written.count(":") > 1 and "[" not in written and "://" not in written:
-        written = f"[{written}]"  # a bare IPv6 address
+    address = text.strip().removeprefix("talos://")
+    if address.count(":") > 1 and "[" not in address and "://" not in address:
+        address = f"[{address}]"  # a bare IPv6 address
     with contextlib.suppress(ValueError):
-        parts = urlsplit(written if "://" in written else f"//{written}")
+        parts = urlsplit(address if "://" in address else f"//{address}")
         host = parts.hostname
         port = parts.port
         if host and "@" not in parts.netloc and parts.path in ("", "/"):
@@ -212,25 +220,25 @@ def parse_address(text: str) -> NodeAddress:
 
 @dataclass(frozen=True, slots=True)
 class OwnCertificate:
-    """Our client certificate, and what it allows."""
+    """The client certificate and the Talos roles that it grants."""
 
     roles: tuple[str, ...]
     certificate: Certificate
 
 
 def own_certificate(context: TalosContext) -> OwnCertificate:
-    """Return what the client certificate says; its roles stand for its subject. Raises ConfigError."""
+    """Parse the client certificate, reporting its roles as the subject. Raises ConfigError if it is invalid."""
     try:
-        loaded = x509.load_pem_x509_certificate(context.cert_pem.encode())
-        found = described(loaded, CertificateRole.CLIENT, context.origin)
+        certificate = x509.load_pem_x509_certificate(context.cert_pem.encode())
+        details = described(certificate, CertificateRole.CLIENT, context.origin)
     except ValueError as error:
         raise _pem_unusable(context, "the crt field is not a valid certificate") from error
-    roles = tuple(str(item.value) for item in loaded.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME))
-    return OwnCertificate(roles, replace(found, subject=", ".join(roles)))
+    roles = tuple(str(item.value) for item in certificate.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME))
+    return OwnCertificate(roles, replace(details, subject=", ".join(roles)))
 
 
 def tls_context(context: TalosContext) -> ssl.SSLContext:
-    """Return the client side of mutual TLS. Nothing of the key touches a disk. Raises ConfigError."""
+    """Create a mutual TLS context without writing the key to disk. Raises ConfigError for invalid credentials."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.minimum_version = ssl.TLSVersion.TLSv1_2
     tls.set_alpn_protocols(["h2"])
@@ -238,7 +246,7 @@ def tls_context(context: TalosContext) -> ssl.SSLContext:
         tls.load_verify_locations(cadata=context.ca_pem)
     except (ssl.SSLError, ValueError) as error:
         raise _pem_unusable(context, "the ca field is not a valid certificate") from error
-    # OpenSSL takes a certificate from a file only: one in memory will do.
+    # The `ssl` module loads certificates only from files, so use an in-memory file.
     try:
         with in_memory(f"{context.cert_pem.rstrip()}\n{context.key_pem}".encode()) as file:
             tls.load_cert_chain(f"/proc/self/fd/{file}")
@@ -248,9 +256,9 @@ def tls_context(context: TalosContext) -> ssl.SSLContext:
 
 
 def authority_id(context: TalosContext) -> int:
-    """Return 64 bits that stand for the cluster: of the SHA-256 over the public key of its Talos authority.
+    """Return a cluster identifier: the first 64 bits of the SHA-256 hash of the Talos CA's public key.
 
-    The authority lives in the machines' secrets, so it stays through a recovery, unlike etcd's cluster id.
+    The CA is part of the machine secrets, so this identifier survives a recovery, unlike etcd's cluster ID.
     """
     try:
         authority = x509.load_pem_x509_certificate(context.ca_pem.encode())

@@ -1,4 +1,4 @@
-"""Our own declaration of Talos' wire contract, and the stubs generated from it (README.md, docs/decisions.md, 1).
+"""Protobuf definitions for the subset of the Talos API that etcd-dr uses (see README.md and docs/decisions.md, 1).
 
-`*.proto` is the source; every `*_pb2*` and `*_grpc.py` file is made by `make stubs` and never edited by hand.
+`make stubs` generates the `*_pb2*` and `*_grpc.py` files from `*.proto`. Do not edit the generated files.
 """

@@ -1,7 +1,7 @@
-"""The descriptor pool that our generated modules register in, instead of protobuf's process-wide one.
+"""A private protobuf descriptor pool for the generated Talos modules.
 
-Talos' packages are called `common`, `machine` and `time`: names that other stubs may register process-wide too,
-and a second registration of one name with another content ends the import ("duplicate symbol").
+Talos uses the generic package names `common`, `machine` and `time`. If other stubs registered the same names in the
+global pool, the import would fail with "duplicate symbol".
 """
 
 from __future__ import annotations
