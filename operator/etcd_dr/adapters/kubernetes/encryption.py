@@ -93,8 +93,8 @@ class SealedValues:
         next_step = "Specify the EncryptionConfiguration file that kube-apiserver used when the object was written."
         if self.has_name_of(value):
             message = (
-                f"cannot decrypt {description}: wrong secret for key {stored_object.encrypted} in the EncryptionConfiguration, or "
-                "the stored value is damaged"
+                f"cannot decrypt {description}: wrong secret for key {stored_object.encrypted} in the "
+                "EncryptionConfiguration, or the stored value is damaged"
             )
             return DecryptionFailed(message, subject=self._subject, next_step=next_step)
         return ConfigError(

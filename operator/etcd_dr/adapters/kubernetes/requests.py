@@ -1,14 +1,11 @@
-"""What the operator keeps in the Kubernetes API: the leases of its replicas, and requests with their answers.
+"""The operator's EtcdSnapshot, EtcdDrill and EtcdRecovery custom resources.
 
-- Leases are coordination.k8s.io/v1 Leases of one group of replicas, found by a label. That another replica wants to
-  lead (`wanted_by`) is an annotation, so that no field of the Lease means something else here than to other programs.
-  The leader's status is an annotation, too.
-- Requests and records are the EtcdSnapshot, EtcdDrill and EtcdRecovery resources of one namespace, with the fields of
-  charts/etcd-dr/files/crds. Any client may have written them: what does not parse in a spec makes a request malformed,
-  never an error here, because its author wants to read why it is refused.
-- A status is composed as a whole, with null for what it does not have, so that a merge patch takes away old fields.
-- `lastTransitionTime` stays while a condition's status stays (sig-architecture api-conventions.md, Conditions).
-- `ports/operator.py` has the contracts.
+The schemas are in charts/etcd-dr/files/crds, and the interfaces are in `ports/operator.py`.
+
+- An invalid spec marks the request as malformed instead of raising an error, so that the operator can report the reason
+  in the status.
+- A status always includes every field, with null for unset ones, so that a merge patch removes old values.
+- `lastTransitionTime` changes only when a condition's status changes (sig-architecture api-conventions.md, Conditions).
 """
 
 from __future__ import annotations
@@ -18,11 +15,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from pydantic import ValidationError
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi, Watch
+from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.operator.leadership import LeaseRecord, lease_name
 from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
@@ -41,12 +39,8 @@ from etcd_dr.domain.operator.requests import (
 from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import ApiDenied, Failure
 from etcd_dr.hints import ShellCommand, hint, truncate_hint
+from etcd_dr.ports.kubernetes import Document
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
-
-if TYPE_CHECKING:
-    from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-    from etcd_dr.ports.kubernetes import Document
-
 
 GROUP_VERSION = "etcd-dr.io/v1alpha1"
 PLURALS = {
@@ -69,11 +63,15 @@ _WANTED_BY = "etcd-dr.io/wanted-by"
 _LEADER_STATUS = "etcd-dr.io/leader-status"
 _TIME = "%Y-%m-%dT%H:%M:%S.%fZ"
 _OWNER = "etcd-dr"
-_MESSAGE_LIMIT = 1000  # core/v1 Event: the server refuses more than 1024
+_MESSAGE_LIMIT = 1000  # the API server rejects core/v1 Event messages longer than 1024
 
 
 class KubernetesLeases:
-    """The leases of `clusters` in the namespace of `api`; `seconds` is the longest silence of one call."""
+    """Stores the leader election state of a group of operator replicas in one Lease per etcd cluster.
+
+    A label identifies the group. Takeover requests (`wanted_by`) and the leader's status are annotations, so that the
+    Lease fields keep their standard meaning. `seconds` is the timeout for each API call.
+    """
 
     def __init__(self, api: KubernetesApi, *, group: str, clusters: Iterable[str], seconds: float) -> None:
         self._api = api
@@ -83,9 +81,9 @@ class KubernetesLeases:
         self._path = f"/apis/coordination.k8s.io/v1/namespaces/{api.namespace}/leases"
 
     def list(self) -> tuple[LeaseRecord, ...]:
-        # Without a resourceVersion the API asks its etcd, so that the answer is as of now and not from a cache.
-        answer = self._api.get(self._path, seconds=self._seconds, labelSelector=f"{_GROUP_LABEL}={self._group}")
-        records = map(self._record, answer.get("items") or ())
+        # Omit resourceVersion, so that the API server reads from etcd instead of its cache.
+        listing = self._api.get(self._path, seconds=self._seconds, labelSelector=f"{_GROUP_LABEL}={self._group}")
+        records = map(self._record, listing.get("items") or ())
         return tuple(record for record in records if record.cluster)
 
     def put(self, record: LeaseRecord) -> LeaseRecord:
@@ -115,7 +113,7 @@ class KubernetesLeases:
         return self._record(self._api.replace(f"{self._path}/{name}", body, seconds=self._seconds))
 
     def _record(self, document: Document) -> LeaseRecord:
-        """Return a lease that other programs may have written too: what is missing counts as empty."""
+        """Parse a Lease. Missing fields are treated as empty, because another program may have written it."""
         metadata: Document = document.get("metadata") or {}
         spec: Document = document.get("spec") or {}
         annotations: Document = metadata.get("annotations") or {}
@@ -132,13 +130,16 @@ class KubernetesLeases:
         )
 
 
-def _micro_time(moment: datetime | None) -> str | None:
-    """Return a time as a Lease has it (meta/v1, MicroTime)."""
-    return None if moment is None else moment.astimezone(UTC).strftime(_TIME)
+def _micro_time(timestamp: datetime | None) -> str | None:
+    """Format a timestamp as a meta/v1 MicroTime, which Leases use."""
+    return None if timestamp is None else timestamp.astimezone(UTC).strftime(_TIME)
 
 
 class KubernetesRequestApi:
-    """One namespace. `now` is asked for times that people read; `close` closes the client."""
+    """Reads and writes the operator's custom resources in one namespace.
+
+    `now` supplies the timestamps for conditions and events. Closing this object also closes `api`.
+    """
 
     def __init__(self, api: KubernetesApi, *, now: Callable[[], datetime], holder: str) -> None:
         self._api = api
@@ -146,21 +147,20 @@ class KubernetesRequestApi:
         self._holder = holder
 
     def close(self) -> None:
-        """End the client's connections."""
         self._api.close()
 
     def create(self, order: RequestOrder) -> Request:
         return parse(order.kind, self._api.create(self._path(order.kind), compose_request(order)))
 
     def list(self, kind: RequestKind) -> RequestList:
-        found: list[Request] = []
+        requests: list[Request] = []
         version = ""
         for page in self._api.pages(self._path(kind)):
-            if page["metadata"]["resourceVersion"] != version:  # the first page, or all of a list that began anew
-                found = []
+            if page["metadata"]["resourceVersion"] != version:  # the first page, or a restarted listing
+                requests = []
                 version = str(page["metadata"]["resourceVersion"])
-            found += [parse(kind, each) for each in page.get("items") or ()]
-        return RequestList(tuple(found), version)
+            requests += [parse(kind, item) for item in page.get("items") or ()]
+        return RequestList(tuple(requests), version)
 
     def get(self, request: Request) -> Request:
         return parse(request.kind, self._api.get(self._path(request.kind, request.name)))
@@ -206,10 +206,10 @@ class KubernetesRequestApi:
         kind = RequestKind.SNAPSHOT
         body = _compose_record(cluster, snapshot_id)
         path = self._path(kind, record_name(cluster, snapshot_id))
-        made = self._api.apply(path, body, owner=_OWNER)
-        seen = parse(kind, made).seen
+        applied = self._api.apply(path, body, owner=_OWNER)
+        observed = parse(kind, applied).seen
         # A merge patch replaces the conditions. Server-side apply would keep the condition of the default status.
-        self._api.merge(f"{path}/status", {"status": compose_status(kind, status, seen=seen, now=self._now())})
+        self._api.merge(f"{path}/status", {"status": compose_status(kind, status, seen=observed, now=self._now())})
 
     def _path(self, kind: RequestKind, name: str = "") -> str:
         collection = f"/apis/{GROUP_VERSION}/namespaces/{self._api.namespace}/{PLURALS[kind]}"
@@ -217,7 +217,10 @@ class KubernetesRequestApi:
 
 
 def need_recovery_rights(pods: StatefulSetApi) -> None:
-    """Raise ApiDenied where the Role of a recovery is not bound: a look would take every claim for one that cannot be seen."""
+    """Raise ApiDenied if the operator is not bound to the recovery Role.
+
+    Without this check, an assessment would report every PVC as inaccessible.
+    """
     if permission := pods.missing_recovery_permission():
         raise ApiDenied(
             f"the operator does not have permission to {permission} in namespace {pods.namespace}",
@@ -231,21 +234,21 @@ def need_recovery_rights(pods: StatefulSetApi) -> None:
 
 
 def _changes(kind: RequestKind, watch: Watch) -> Iterator[RequestChange]:
-    for change in watch:
-        document: dict[str, Any] = change.document
+    for event in watch:
+        document: dict[str, Any] = event.document
         version = str(document["metadata"]["resourceVersion"])
-        if change.kind == "BOOKMARK":
+        if event.kind == "BOOKMARK":
             yield RequestChange(version)
         else:
-            yield RequestChange(version, parse(kind, document), is_deleted=change.kind == "DELETED")
+            yield RequestChange(version, parse(kind, document), is_deleted=event.kind == "DELETED")
 
 
 def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
-    """Return what a document of the API says."""
+    """Convert a custom resource to a `Request`."""
     metadata = document["metadata"]
     spec = _mapping(document.get("spec"))
     status = _mapping(document.get("status"))
-    faults = _faults(spec)
+    spec_error = _faults(spec)
     ttl = spec.get("ttlSecondsAfterFinished")
     request = Request(
         kind=kind,
@@ -258,7 +261,7 @@ def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
         note=str(spec.get("note") or ""),
         wants_pin=spec.get("pin") is True,
         selector=str(spec.get("snapshot") or ""),
-        ttl=timedelta(seconds=ttl) if isinstance(ttl, int) and not faults else None,
+        ttl=timedelta(seconds=ttl) if isinstance(ttl, int) and not spec_error else None,
         phase=_parse_phase(status),
         claimed_by=str(status.get("claimedBy") or ""),
         started_at=parse_time(status.get("startedAt")),
@@ -267,14 +270,14 @@ def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
         failure=_parsed_failure(status),
         is_record=_RECORD_LABEL in _mapping(metadata.get("labels")),
         is_going=bool(metadata.get("deletionTimestamp")),
-        malformed=faults,
+        malformed=spec_error,
         seen=(metadata.get("generation"), status.get("conditions") or ()),
     )
     return _with_recovery(request, spec, status) if kind is RequestKind.RECOVERY else request
 
 
 def _parse_phase(status: Mapping[str, Any]) -> RequestPhase | None:
-    """Return the phase that an operator has written. The default status of the CRD does not count."""
+    """Return the phase that the operator has set, or None if the resource still has the CRD's default status."""
     phase = next((phase for phase in RequestPhase if phase.value == status.get("phase")), None)
     reasons = [_mapping(condition).get("reason") for condition in status.get("conditions") or ()]
     if phase is RequestPhase.PENDING and reasons == [_DEFAULT_STATUS_REASON]:
@@ -292,60 +295,70 @@ def _with_recovery(request: Request, spec: Mapping[str, Any], status: Mapping[st
         return replace(request, malformed=f"spec.{first['loc'][0]}: {first['msg'].removeprefix('Value error, ')}")
 
 
-def _recovery_fields(answer: RecoveryAnswer | None) -> dict[str, Any]:
-    def shown(value: Any, *, is_merged: bool) -> Any:
-        """A merge patch goes into mappings, where null takes a field away; a list is replaced as it is."""
+def _recovery_fields(result: RecoveryAnswer | None) -> dict[str, Any]:
+    def normalize(value: Any, *, is_merged: bool) -> Any:
+        """Replace empty values with null, which deletes a field in a merge patch.
+
+        A merge patch replaces lists verbatim, so empty fields inside a list are omitted instead.
+        """
         if isinstance(value, dict):
-            fields = {key: shown(each, is_merged=is_merged) for key, each in value.items()}
+            fields = {key: normalize(item, is_merged=is_merged) for key, item in value.items()}
             return fields if is_merged else _without_empty(fields)
         if isinstance(value, list):
-            return [shown(each, is_merged=False) for each in value if each] or None
+            return [normalize(item, is_merged=False) for item in value if item] or None
         return None if value is False or value == "" else value
 
-    return dict(shown((answer or RecoveryAnswer()).model_dump(mode="json"), is_merged=True))
+    return dict(normalize((result or RecoveryAnswer()).model_dump(mode="json"), is_merged=True))
 
 
 def compose_status(kind: RequestKind, status: RequestStatus, *, seen: object, now: datetime) -> dict[str, Any]:
-    """Return a status document; `seen` is that of the request as it was parsed, for the times of its conditions."""
+    """Build the status of a custom resource.
+
+    `observed` contains the generation and conditions from when the request was read.
+    """
     generation, conditions = seen if isinstance(seen, tuple) else (None, ())
-    failure = status.failure
+    error = None
+    if (failure := status.failure) is not None:
+        error = {"code": failure.code, "message": failure.message, "nextStep": failure.next_step or None}
     return {
         "phase": status.phase.value,
         "observedGeneration": generation,
         "claimedBy": status.claimed_by or None,
         "startedAt": time_text(status.started_at),
         "finishedAt": time_text(status.finished_at),
-        "error": failure and {"code": failure.code, "message": failure.message, "nextStep": failure.next_step or None},
-        "conditions": [_condition(each, conditions, generation, now) for each in status.conditions],
+        "error": error,
+        "conditions": [_condition(condition, conditions, generation, now) for condition in status.conditions],
         **(_recovery_fields(status.recovery) if kind is RequestKind.RECOVERY else _answer_fields(kind, status.answer)),
     }
 
 
-def compose_request(order: RequestOrder) -> dict[str, Any]:
-    """Return the document of a new request."""
+def compose_request(options: RequestOrder) -> dict[str, Any]:
+    """Build the custom resource for a new request."""
     spec = {
-        "cluster": order.cluster,
-        "note": order.note,
-        "pin": order.wants_pin or None,
-        "snapshot": order.selector,
-        "ttlSecondsAfterFinished": None if order.ttl is None else int(order.ttl.total_seconds()),
+        "cluster": options.cluster,
+        "note": options.note,
+        "pin": options.wants_pin or None,
+        "snapshot": options.selector,
+        "ttlSecondsAfterFinished": None if options.ttl is None else int(options.ttl.total_seconds()),
     }
-    named = {"name": order.name} if order.name else {"generateName": f"{_NAME_CHARACTERS.sub('-', order.cluster)}-"}
+    metadata = (
+        {"name": options.name} if options.name else {"generateName": f"{_NAME_CHARACTERS.sub('-', options.cluster)}-"}
+    )
     return {
         "apiVersion": GROUP_VERSION,
-        "kind": order.kind.value,
-        "metadata": named,
+        "kind": options.kind.value,
+        "metadata": metadata,
         "spec": _without_empty(spec),
     }
 
 
 def record_name(cluster: str, snapshot_id: str) -> str:
-    """Return the name of a snapshot's record, as DNS would have it (RFC 1123)."""
+    """Return the RFC 1123 name of the EtcdSnapshot resource that records a stored snapshot."""
     return f"{_NAME_CHARACTERS.sub('-', cluster)}-{snapshot_id.lower()}"
 
 
 def _compose_record(cluster: str, snapshot_id: str) -> dict[str, Any]:
-    """Return a record without its status, which is written apart."""
+    """Build the EtcdSnapshot resource that records a stored snapshot. Its status is written separately."""
     return {
         "apiVersion": GROUP_VERSION,
         "kind": RequestKind.SNAPSHOT.value,
@@ -362,16 +375,19 @@ def _compose_record(cluster: str, snapshot_id: str) -> dict[str, Any]:
 
 
 def _without_empty(document: dict[str, Any]) -> dict[str, Any]:
-    """Return the document without nulls and empty texts: API servers up to 1.20 take an empty text for null."""
+    """Return a copy without None values and empty strings, which API servers up to 1.20 treat as null."""
     return {key: value for key, value in document.items() if value is not None and value != ""}
 
 
-def time_text(moment: datetime | None) -> str | None:
-    return time_document(moment) if moment else None
+def time_text(timestamp: datetime | None) -> str | None:
+    return time_document(timestamp) if timestamp else None
 
 
 def _faults(spec: Mapping[str, Any]) -> str:
-    """Say what in a spec is not what the schema asks for; a server without the schema, or an older one, lets it in."""
+    """Return the first schema violation in a spec, or an empty string if the spec is valid.
+
+    The API server accepts invalid specs if the CRD's schema is missing or outdated.
+    """
     if not isinstance(spec.get("cluster"), str) or not spec["cluster"]:
         return "spec.cluster must be the name of a cluster"
     for key, kind in (("note", str), ("snapshot", str), ("pin", bool)):
@@ -384,7 +400,7 @@ def _faults(spec: Mapping[str, Any]) -> str:
 
 
 def _answer(kind: RequestKind, status: Mapping[str, Any]) -> SnapshotAnswer | DrillAnswer | None:
-    """Return the answer in a status that we wrote; None where there is none, or none that can be read."""
+    """Parse the snapshot or drill result in a status. Return None if it is missing or invalid."""
     try:
         if kind is RequestKind.DRILL:
             return _drill_answer(status) if status.get("result") else None
@@ -407,8 +423,8 @@ def _snapshot_answer(status: Mapping[str, Any]) -> SnapshotAnswer:
         proven=str(status["proven"]),
         is_pinned=bool(status.get("pinned")),
         proofs=tuple(
-            ProofLine(each["level"], each["result"], parse_time(each.get("at")), each.get("detail", ""))
-            for each in status.get("proofs") or ()
+            ProofLine(item["level"], item["result"], parse_time(item.get("at")), item.get("detail", ""))
+            for item in status.get("proofs") or ()
         ),
         caution=str(status.get("caution") or NO_CAUTION),
     )
@@ -421,35 +437,35 @@ def _drill_answer(status: Mapping[str, Any]) -> DrillAnswer:
         rto_seconds=status.get("rtoSeconds"),
         objective_seconds=status.get("objectiveSeconds"),
         checks=tuple(
-            ProofLine(each["name"], each["result"], detail=each.get("detail", ""))
-            for each in status.get("checks") or ()
+            ProofLine(item["name"], item["result"], detail=item.get("detail", ""))
+            for item in status.get("checks") or ()
         ),
     )
 
 
-def _answer_fields(kind: RequestKind, answer: SnapshotAnswer | DrillAnswer | None) -> dict[str, Any]:
-    if isinstance(answer, SnapshotAnswer):
+def _answer_fields(kind: RequestKind, result: SnapshotAnswer | DrillAnswer | None) -> dict[str, Any]:
+    if isinstance(result, SnapshotAnswer):
         proofs = [
-            _without_empty({"level": each.name, "result": each.result, "at": time_text(each.at), "detail": each.detail})
-            for each in answer.proofs
+            _without_empty({"level": item.name, "result": item.result, "at": time_text(item.at), "detail": item.detail})
+            for item in result.proofs
         ]
-        size = _size_text(answer.size_bytes)
-        return {**chosen_document(answer, _SNAPSHOT, time=time_document), "size": size, "proofs": proofs}
-    if isinstance(answer, DrillAnswer):
-        checks = [_without_empty(chosen_document(each, "name result detail")) for each in answer.checks]
-        rto = None if answer.rto_seconds is None else f"{answer.rto_seconds:.1f}s"
-        return {**chosen_document(answer, _DRILL), "rto": rto, "checks": checks}
+        size = _size_text(result.size_bytes)
+        return {**chosen_document(result, _SNAPSHOT, time=time_document), "size": size, "proofs": proofs}
+    if isinstance(result, DrillAnswer):
+        checks = [_without_empty(chosen_document(item, "name result detail")) for item in result.checks]
+        rto = None if result.rto_seconds is None else f"{result.rto_seconds:.1f}s"
+        return {**chosen_document(result, _DRILL), "rto": rto, "checks": checks}
     fields = f"{_DRILL} rto checks" if kind is RequestKind.DRILL else f"{_SNAPSHOT} size proofs"
     return {word.partition("=")[0]: None for word in fields.split()}
 
 
-def _condition(condition: Condition, seen: Any, generation: object, now: datetime) -> dict[str, Any]:
-    text = {True: "True", False: "False", None: "Unknown"}[condition.holds]
-    before: Mapping[str, Any] = next((each for each in seen if each.get("type") == condition.name), {})
-    since = before.get("lastTransitionTime") if before.get("status") == text else None
+def _condition(condition: Condition, previous_conditions: Any, generation: object, now: datetime) -> dict[str, Any]:
+    status = {True: "True", False: "False", None: "Unknown"}[condition.holds]
+    previous: Mapping[str, Any] = next((item for item in previous_conditions if item.get("type") == condition.name), {})
+    since = previous.get("lastTransitionTime") if previous.get("status") == status else None
     document = {
         "type": condition.name,
-        "status": text,
+        "status": status,
         "observedGeneration": generation,
         "lastTransitionTime": since or time_text(now),
         "reason": condition.reason,
@@ -470,16 +486,16 @@ def _mapping(value: object) -> Mapping[str, Any]:
 
 
 def parse_time(text: object) -> datetime | None:
-    """Return the aware UTC moment; None where there is none, or nonsense of another program."""
+    """Parse an RFC 3339 timestamp as a UTC datetime. Return None if it is missing or invalid."""
     try:
         return datetime.fromisoformat(text).astimezone(UTC) if isinstance(text, str) and text else None
     except ValueError:
         return None
 
 
-def _size_text(count: int) -> str:
-    """Return bytes as `kubectl` users read them: 20Mi."""
-    size = float(count)
+def _size_text(size_bytes: int) -> str:
+    """Format a byte count as a Kubernetes quantity, such as 20.0Mi."""
+    size = float(size_bytes)
     for unit in ("", "Ki", "Mi", "Gi"):
         if size < 1024 or unit == "Gi":
             return f"{size:.1f}{unit}" if unit and size < 100 else f"{size:.0f}{unit}"

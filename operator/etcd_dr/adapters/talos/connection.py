@@ -137,8 +137,9 @@ def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str]
             f"permission denied: {call} requires the role {required_role} (client certificate roles: {current_roles})",
             subject=address,
             next_step=hint(
-                f"If etcd-dr runs in a pod, add {required_role} to spec.roles in the talos.dev ServiceAccount. Also add the "
-                "role to kubernetesTalosAPIAccess.allowedRoles on the control-plane nodes (see deploy/talos/).",
+                f"If etcd-dr runs in a pod, add {required_role} to spec.roles in the talos.dev ServiceAccount. "
+                "Also add the role to kubernetesTalosAPIAccess.allowedRoles on the control-plane nodes "
+                "(see deploy/talos/).",
                 "Outside the cluster, use an os:admin talosconfig to create a talosconfig with this role:",
                 ShellCommand(f"talosctl config new --roles {required_role} talosconfig"),
             ),
