@@ -21,7 +21,7 @@ from pydantic import ValidationError
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi, Watch
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-from etcd_dr.domain.documents import chosen_document
+from etcd_dr.documents.requests import DrillResourceResult, SnapshotResourceResult
 from etcd_dr.domain.operator.leadership import LeaseRecord, lease_name
 from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
 from etcd_dr.domain.operator.requests import (
@@ -51,12 +51,6 @@ PLURALS = {
 _RECORD_LABEL = "etcd-dr.io/record"
 _CLUSTER_LABEL = "etcd-dr.io/cluster"
 _NAME_CHARACTERS = re.compile(r"[^a-z0-9.-]")
-_SNAPSHOT = (
-    "snapshotID=snapshot_id takenAt=taken_at revision sizeBytes=size_bytes storedBytes=stored_bytes store pinned=is_pinned "
-    "proven caution"
-)
-_DRILL = "snapshotID=snapshot_id result rtoSeconds=rto_seconds objectiveSeconds=objective_seconds"
-"""The fields of a status, and where they are in an answer."""
 _DEFAULT_STATUS_REASON = "WaitingForOperator"
 _GROUP_LABEL = "etcd-dr.io/leases"
 _WANTED_BY = "etcd-dr.io/wanted-by"
@@ -445,18 +439,11 @@ def _drill_answer(status: Mapping[str, Any]) -> DrillAnswer:
 
 def _answer_fields(kind: RequestKind, result: SnapshotAnswer | DrillAnswer | None) -> dict[str, Any]:
     if isinstance(result, SnapshotAnswer):
-        proofs = [
-            _without_empty({"level": item.name, "result": item.result, "at": time_text(item.at), "detail": item.detail})
-            for item in result.proofs
-        ]
-        size = _size_text(result.size_bytes)
-        return {**chosen_document(result, _SNAPSHOT, time=time_document), "size": size, "proofs": proofs}
+        return SnapshotResourceResult.of(result).to_dict()
     if isinstance(result, DrillAnswer):
-        checks = [_without_empty(chosen_document(item, "name result detail")) for item in result.checks]
-        rto = None if result.rto_seconds is None else f"{result.rto_seconds:.1f}s"
-        return {**chosen_document(result, _DRILL), "rto": rto, "checks": checks}
-    fields = f"{_DRILL} rto checks" if kind is RequestKind.DRILL else f"{_SNAPSHOT} size proofs"
-    return {word.partition("=")[0]: None for word in fields.split()}
+        return DrillResourceResult.of(result).to_dict()
+    empty = DrillResourceResult() if kind is RequestKind.DRILL else SnapshotResourceResult()
+    return empty.to_dict()
 
 
 def _condition(condition: Condition, previous_conditions: Any, generation: object, now: datetime) -> dict[str, Any]:
@@ -491,13 +478,3 @@ def parse_time(text: object) -> datetime | None:
         return datetime.fromisoformat(text).astimezone(UTC) if isinstance(text, str) and text else None
     except ValueError:
         return None
-
-
-def _size_text(size_bytes: int) -> str:
-    """Format a byte count as a Kubernetes quantity, such as 20.0Mi."""
-    size = float(size_bytes)
-    for unit in ("", "Ki", "Mi", "Gi"):
-        if size < 1024 or unit == "Gi":
-            return f"{size:.1f}{unit}" if unit and size < 100 else f"{size:.0f}{unit}"
-        size /= 1024
-    raise AssertionError
