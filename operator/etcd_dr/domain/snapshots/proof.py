@@ -81,6 +81,23 @@ class HashKvWitness(StoredRecord):
     file_hash: int
 
 
+class DrilledMoment(StoredRecord):
+    """What came of a moment between two snapshots, which was tried beside the snapshot that it begins with.
+
+    It is no part of the proof's result: that is of the snapshot alone, for those who read no more than that.
+    """
+
+    revision: int
+    at: AwareDatetime | None = None
+    """The time at which the last applied change was received."""
+    changes: int = 0
+    """The number of changes that were applied to the snapshot."""
+    result: ProofResult
+    detail: str
+    compared_with: str | None = None
+    """The next snapshot. Replaying the change log must produce its HashKV result."""
+
+
 class DrillRecord(StoredRecord):
     """What a `restorable` proof keeps of its drill. Times are seconds; `phases` are in the order they were run."""
 
@@ -195,23 +212,6 @@ class ProofName:
         if match is None:
             raise ValueError(f"invalid name for a verification result: {text[:80]!r}")
         return cls(level=ProofLevel(match["level"]), at=parse_time_text(match["time"]), token=match["token"])
-
-
-class DrilledMoment(StoredRecord):
-    """What came of a moment between two snapshots, which was tried beside the snapshot that it begins with.
-
-    It is no part of the proof's result: that is of the snapshot alone, for those who read no more than that.
-    """
-
-    revision: int
-    at: AwareDatetime | None = None
-    """The time at which the last applied change was received."""
-    changes: int = 0
-    """The number of changes that were applied to the snapshot."""
-    result: ProofResult
-    detail: str
-    compared_with: str | None = None
-    """The next snapshot. Replaying the change log must produce its HashKV result."""
 
 
 @dataclass(frozen=True, slots=True)
