@@ -33,13 +33,14 @@ from datetime import timedelta
 from enum import StrEnum
 from functools import lru_cache, partial
 from itertools import chain, islice, pairwise
-from typing import TYPE_CHECKING, TextIO
+from typing import TYPE_CHECKING, TextIO, TypeAlias
 
 from etcd_dr.domain.text import duration, plain, rate, size
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull, NothingPossible
 from etcd_dr.hints import ShellCommand, hint_parts
 
 if TYPE_CHECKING:
+    from etcd_dr.documents.base import JsonDocument
     from etcd_dr.paste import Paste
     from etcd_dr.ports.context import EventSink, Level, Progress
 
@@ -161,7 +162,7 @@ def silence(stream: TextIO) -> None:
         os.close(nowhere)
 
 
-Document = Mapping[str, object]
+Document: TypeAlias = "JsonDocument | Mapping[str, object]"
 
 
 class Output(StrEnum):
@@ -170,22 +171,27 @@ class Output(StrEnum):
     YAML = "yaml"
 
 
+def _to_dict(document: Document) -> dict[str, object]:
+    return dict(document) if isinstance(document, Mapping) else document.to_dict()
+
+
 def document_text(output: Output, document: Document) -> str:
     """Return the document as JSON or YAML, with a newline at its end."""
     if output is Output.JSON:
-        return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
+        return json.dumps(_to_dict(document), indent=2, ensure_ascii=False) + "\n"
     from etcd_dr.domain.yaml_text import yaml_text
 
-    return yaml_text(dict(document))
+    return yaml_text(_to_dict(document))
 
 
 def long_document_text(
     output: Output, document: Document, key: str, items: Iterable[object], *, at_once: int = _ROWS_AT_ONCE
 ) -> Iterator[str]:
     """Yield in pieces what `document_text` returns for the document with these items as its list `key`."""
+    fields = _to_dict(document)
 
     def text(some: list[object]) -> str:
-        return document_text(output, {**document, key: some})
+        return document_text(output, {**fields, key: some})
 
     # A mark stands for the items that follow, and tells what comes before and behind a part of the list.
     mark = f"and-more-{os.urandom(8).hex()}"  # no name in the document can be it
@@ -204,7 +210,7 @@ def long_document_text(
 def stream_text(output: Output, document: Document) -> str:
     """Return one document of many: a line of JSON, or a YAML document that begins with `---`."""
     if output is Output.JSON:
-        return json.dumps(document, ensure_ascii=False) + "\n"
+        return json.dumps(_to_dict(document), ensure_ascii=False) + "\n"
     return "---\n" + document_text(output, document)
 
 

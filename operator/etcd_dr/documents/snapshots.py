@@ -1,0 +1,160 @@
+"""JSON documents for a snapshot and for the other entries of a catalog."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from etcd_dr.documents.base import JsonDocument, Timestamp
+from etcd_dr.domain.signatures import Standing, Vouching
+from etcd_dr.domain.snapshots.catalogue import UncommittedEntry, UnreadableEntry, VanishedSnapshot
+from etcd_dr.domain.snapshots.cautions import Caution, CautionKind
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
+from etcd_dr.domain.snapshots.keys import NeededKey
+from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
+
+
+class SignatureDocument(JsonDocument):
+    standing: Standing
+    signer: str | None
+
+    @classmethod
+    def of(cls, check: Vouching) -> Self:
+        return cls(standing=check.standing, signer=check.signed_by)
+
+
+class SnapshotDocument(JsonDocument):
+    """A snapshot's summary. Building this document does not parse the manifest, so long lists stay fast."""
+
+    id: str
+    cluster: str
+    taken_at: Timestamp
+    reason: str
+    revision: int
+    compact_revision: int
+    live_keys: int
+    all_records: int
+    database_bytes: int
+    stored_bytes: int
+    level: ProofLevel | None
+    is_proven: bool
+    is_damaged: bool
+    data: DataPresence
+    is_pinned: bool
+    is_encrypted: bool
+    etcd_version: str | None
+    member: str | None
+    signature: SignatureDocument
+
+    @classmethod
+    def of(cls, snapshot: Snapshot) -> Self:
+        return cls(
+            id=str(snapshot.id),
+            cluster=snapshot.summary.cluster,
+            taken_at=snapshot.taken_at,
+            reason=snapshot.summary.reason,
+            revision=snapshot.summary.revision,
+            compact_revision=snapshot.summary.compact_revision,
+            live_keys=snapshot.summary.live_keys,
+            all_records=snapshot.summary.all_records,
+            database_bytes=snapshot.summary.database_bytes,
+            stored_bytes=snapshot.summary.stored_size_bytes,
+            level=snapshot.level,
+            is_proven=snapshot.is_proven,
+            is_damaged=snapshot.is_damaged,
+            data=snapshot.data,
+            is_pinned=snapshot.is_pinned,
+            is_encrypted=snapshot.summary.is_encrypted,
+            etcd_version=snapshot.summary.etcd_version,
+            member=snapshot.summary.member_name,
+            signature=SignatureDocument.of(snapshot.vouching),
+        )
+
+
+class CautionDocument(JsonDocument):
+    kind: CautionKind
+    message: str
+
+    @classmethod
+    def of(cls, caution: Caution) -> Self:
+        return cls(kind=caution.kind, message=caution.message)
+
+
+class VanishedSnapshotDocument(JsonDocument):
+    snapshot_id: str
+    named_by: str
+
+    @classmethod
+    def of(cls, snapshot: VanishedSnapshot) -> Self:
+        return cls(snapshot_id=snapshot.snapshot_id, named_by=snapshot.named_by)
+
+
+class HiddenSnapshotDocument(JsonDocument):
+    snapshot_id: str
+    taken_at: Timestamp
+    hidden_at: Timestamp
+
+    @classmethod
+    def of(cls, snapshot: HiddenSnapshot) -> Self:
+        return cls(snapshot_id=snapshot.snapshot_id, taken_at=snapshot.taken_at, hidden_at=snapshot.hidden_at)
+
+
+class HiddenCheckFailureDocument(JsonDocument):
+    error_code: str
+    reason: str
+    next_step: str
+    is_versioned: bool | None
+
+    @classmethod
+    def of(cls, failure: HiddenCheckFailure) -> Self:
+        return cls(
+            error_code=failure.error_code,
+            reason=failure.reason,
+            next_step=failure.next_step,
+            is_versioned=failure.is_versioned,
+        )
+
+
+class UnreadableEntryDocument(JsonDocument):
+    name: str
+    code: str
+    reason: str
+
+    @classmethod
+    def of(cls, entry: UnreadableEntry) -> Self:
+        return cls(name=entry.name, code=entry.code, reason=entry.reason)
+
+
+class UncommittedEntryDocument(JsonDocument):
+    name: str
+    newest_object_at: Timestamp
+    objects: int
+    bytes: int
+
+    @classmethod
+    def of(cls, entry: UncommittedEntry) -> Self:
+        return cls(
+            name=entry.name, newest_object_at=entry.newest_object_at, objects=entry.object_count, bytes=entry.size_bytes
+        )
+
+
+class NeededKeyDocument(JsonDocument):
+    recipients: tuple[str, ...]
+    snapshots: int
+    newest_id: str
+    newest_taken_at: Timestamp
+    is_at_hand: bool | None
+    summary: str
+    next_step: str
+
+    @classmethod
+    def of(cls, key: NeededKey) -> Self:
+        return cls(
+            recipients=key.recipients,
+            snapshots=key.snapshot_count,
+            newest_id=key.newest_id,
+            newest_taken_at=key.newest_at,
+            is_at_hand=key.is_at_hand,
+            summary=key.summary,
+            next_step=key.next_step,
+        )
