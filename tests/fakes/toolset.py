@@ -24,7 +24,7 @@ _LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GivenToolset:
-    """Implements workflows.Toolset. A part that was not given is None, and fails the workflow that uses it."""
+    """Dependencies for any workflow. A part that was not given is None, and fails the workflow that uses it."""
 
     context: Context = field(default_factory=fake_context)
     pause: Pause = _NOT_GIVEN

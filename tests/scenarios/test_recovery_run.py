@@ -31,10 +31,10 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint, hint_commands
 from etcd_dr.ports.object_store import Encoder
-from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.recovery.run import abort_recovery, run_plan
 from etcd_dr.workflows.recovery.status import acquire_lock, read_recoveries, read_recovery
+from etcd_dr.workflows.recovery.work import RecoveryStepDependencies
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from fakes.signers import Person, signatures_of
 from scenarios.recovery_world import ALICE, BOB, NODES, RecoveryWorld, when_done
@@ -153,7 +153,7 @@ def test_recovery_without_the_signing_key_says_who_has_to_vouch_for_its_snapshot
 class WithWrongRecipient:
     """Tools with which no snapshot can be encrypted."""
 
-    def __init__(self, tools: Toolset) -> None:
+    def __init__(self, tools: RecoveryStepDependencies) -> None:
         self._tools = tools
 
     def __getattr__(self, name: str) -> Any:

@@ -15,8 +15,15 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection, NodeSection, TalosSection
+from etcd_dr.config.fields import Section
+from etcd_dr.domain.members.member_records import MemberRecords
+from etcd_dr.domain.members.observation import Observation
+from etcd_dr.domain.nodes.talos import TalosRole
+from etcd_dr.domain.snapshots.tripwire import TripwireTerms
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     ConfigError,
     EtcdError,
@@ -28,25 +35,21 @@ from etcd_dr.errors import (
     UnsupportedFormat,
 )
 from etcd_dr.ports.context import Clock, Context
+from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
+from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+from etcd_dr.ports.machine import ScratchSpace
 
-if TYPE_CHECKING:  # a command about snapshots loads nothing of nodes and recoveries
+if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
     from etcd_dr.adapters.kubernetes.members import SetMembers
     from etcd_dr.adapters.talos.members import TalosNodes
-    from etcd_dr.config.fields import Section
     from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
     from etcd_dr.domain.health.findings.rule import ClusterRound
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.health.upgrade_survey import SurveyedMember
-    from etcd_dr.domain.members.member_records import MemberRecords
-    from etcd_dr.domain.members.observation import Observation
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-    from etcd_dr.domain.snapshots.tripwire import TripwireTerms
     from etcd_dr.ports.control_plane import ControlPlane, MemberFiles, TalosNode
-    from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
-    from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-    from etcd_dr.ports.machine import ScratchSpace
     from etcd_dr.workflows.health.check_health import HealthWatch
     from etcd_dr.workflows.health.count_keys import KeyCounter
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver
@@ -114,7 +117,6 @@ class NoMembers:
         self.clock = clock
 
     def observe(self, *, looks_at_peers: bool = True) -> Observation:  # noqa: ARG002 - as ClusterObserver
-        from etcd_dr.domain.members.observation import Observation
 
         return Observation(self.clock.now(), ())
 
@@ -175,7 +177,6 @@ def patience(target: Target, section: Section, key: str) -> float:
 
 def health_watch(target: Target, context: Context, *, cluster: str) -> HealthWatch:
     """Return what checks this cluster round after round."""
-    from etcd_dr.domain.thresholds import Thresholds
     from etcd_dr.workflows.health.check_health import HealthWatch
 
     is_unasked = target.watch is not None and not target.has_members
@@ -207,7 +208,6 @@ def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
 
 def tripwire_terms(target: Target) -> TripwireTerms | None:
     """Return when the tripwire for mass deletion trips; None: it is off, or another tool takes the snapshots."""
-    from etcd_dr.domain.snapshots.tripwire import TripwireTerms
 
     section = target.tripwire
     if not section.enabled or target.watch is not None:
@@ -232,7 +232,6 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
 def with_machine_configs(target: Target, context: Context) -> Target:
     """Return the target of a command that a user runs: machine configurations are stored where role and encryption allow."""
     from etcd_dr.adapters.talos.talosconfig import own_certificate
-    from etcd_dr.domain.nodes.talos import TalosRole
 
     section = target.talos
     if section is None or section.machine_configs is not None or not target.encryption.enabled:
@@ -373,8 +372,6 @@ def _etcd_look(
     target: Target, context: Context, *, seconds: float, deadline: float, nodes: TalosNodes | None = None
 ) -> EtcdLook:
     """Return how members are asked: each for `seconds` at most, and all before the doctor's own deadline."""
-    from etcd_dr.adapters.context import CancellablePause
-    from etcd_dr.domain.thresholds import Thresholds
     from etcd_dr.workflows.nodes.examine import EtcdLook
 
     total = _ROUND_SHARE * deadline
@@ -389,6 +386,7 @@ def _etcd_look(
 
 def look_at_cluster(target: Target, context: Context) -> ClusterRound:
     """Return a health round of all members. Raises ConfigError."""
+
     from etcd_dr.domain.health.findings.rule import ClusterRound
 
     check_members(target, context)

@@ -13,7 +13,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config import Target
+from etcd_dr.config.connections import PodsSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -23,6 +25,7 @@ from etcd_dr.ports.control_plane import ControlPlane, SeenControlPlane
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, EncryptionKey
 from etcd_dr.ports.machine import JournalStore
 from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.volumes import Volumes
 from etcd_dr.wiring.members import (
     cluster_observer,
     connect_etcd,
@@ -33,12 +36,10 @@ from etcd_dr.wiring.members import (
     talos_nodes,
 )
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host, snapshot_limits
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.terms import readiness_terms, schedule_interval
 
 if TYPE_CHECKING:
-    from etcd_dr.config.connections import PodsSection
-    from etcd_dr.ports.volumes import Volumes
-    from etcd_dr.workflows.archive import Archive
     from etcd_dr.workflows.readiness.kit import KitPorts
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
@@ -134,7 +135,6 @@ def assess_ports(
     target: Target, store: ObjectStore | None, context: Context, *, control_plane: ControlPlane | None
 ) -> AssessPorts:
     """Return everything that is looked at; what is not configured is left out."""
-    from etcd_dr.adapters.context import CancellablePause
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.talos_steps import SeenTalosNodes
 
@@ -185,7 +185,6 @@ def recovery_journal(
     `trust_unsigned` are the recoveries that a person vouches for where no signer does.
     """
     from etcd_dr.adapters.journal import DirectoryJournal
-    from etcd_dr.workflows.archive import Archive
     from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
 
     here = DirectoryJournal(recoveries_dir(state_dir, layout.cluster))
@@ -217,9 +216,7 @@ def recovery_ports(
     `trust_unsigned`: the recoveries that a person vouches for. Raises ConfigError and FileUnreadable for keys and
     certificates.
     """
-    from etcd_dr.adapters.context import CancellablePause
     from etcd_dr.adapters.journal import DirectoryWorkPlaces
-    from etcd_dr.workflows.archive import Archive
     from etcd_dr.workflows.recovery.work import RecoveryPorts
 
     on_talos = is_driven_by_talos(target)

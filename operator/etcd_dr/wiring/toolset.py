@@ -12,6 +12,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
+from etcd_dr.adapters.context import CancellablePause, steady_allocator
 from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
@@ -19,9 +20,18 @@ from etcd_dr.domain.snapshots.companions import KUBEADM_FILES
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import ConfigError, FileUnreadable
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
-from etcd_dr.ports.machine import CompanionSource, EtcdPrograms, MemberHost
-from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember
+from etcd_dr.ports.kubernetes import ValueKeys
+from etcd_dr.ports.machine import (
+    CompanionSource,
+    EtcdPrograms,
+    FileSink,
+    MemberHost,
+    Restorer,
+    ScratchDirectories,
+    ScratchSpace,
+)
+from etcd_dr.ports.object_store import Decoder, Encoder, ObjectStore
 from etcd_dr.wiring.members import (
     connect_etcd,
     connect_members,
@@ -30,15 +40,12 @@ from etcd_dr.wiring.members import (
     patience,
     talos_nodes,
 )
+from etcd_dr.workflows import ensure_configured
+from etcd_dr.workflows.archive import Archive
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.ports.control_plane import TalosFleet
-    from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
-    from etcd_dr.ports.kubernetes import ValueKeys
-    from etcd_dr.ports.machine import FileSink, Restorer, ScratchDirectories, ScratchSpace
-    from etcd_dr.ports.object_store import Decoder, Encoder
-    from etcd_dr.workflows.archive import Archive
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
     from etcd_dr.workflows.snapshots.companions import CompanionOrder
     from etcd_dr.workflows.snapshots.expectations import KeyFiles
@@ -72,12 +79,11 @@ class ConfiguredToolset:
 
     def with_identities(self) -> Self:
         """Return it once the identities are read: a file that was named and cannot be used is said before any work."""
-        _ = self.decoder
+        ensure_configured(self.decoder)
         return self
 
     @property
     def pause(self) -> Pause:
-        from etcd_dr.adapters.context import CancellablePause
 
         return CancellablePause(self.context.cancellation)
 
@@ -123,7 +129,6 @@ class ConfiguredToolset:
 
     @cached_property
     def scratch(self) -> ScratchSpace:
-        from etcd_dr.adapters.context import steady_allocator
 
         steady_allocator()  # whole databases pass through here
         return make_scratch(self._target)
@@ -316,7 +321,6 @@ def _read_token(file: Path) -> str:
 
 def rehearsal_ports(target: Target, context: Context, *, environ: Mapping[str, str]) -> RehearsalPorts:
     """Return what a rehearsal works with on this machine."""
-    from etcd_dr.adapters.context import CancellablePause
     from etcd_dr.adapters.local_cluster.single_member import IsolatedEtcds
     from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
 

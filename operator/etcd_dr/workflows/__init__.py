@@ -21,6 +21,13 @@ if TYPE_CHECKING:  # a command loads the parts that it uses, when it uses them
     from etcd_dr.workflows.snapshots.expectations import KeyFiles
 
 
+def ensure_configured(*_dependencies: object) -> None:
+    """Report configuration errors in the given dependencies before any work starts.
+
+    Dependencies are built on first access, so evaluating the arguments is enough to raise the errors.
+    """
+
+
 class Toolset(Protocol):
     """The parts of one cluster, each made when it is first asked for, and then kept.
 

@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.extending import cut_behind_pages, extend_database
@@ -54,9 +54,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import FileSink, whole_file
+from etcd_dr.ports.machine import FileSink, ScratchSpace, whole_file
 from etcd_dr.ports.object_store import Decoder
-from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.behind import ChangesBehind
 from etcd_dr.workflows.snapshots.stream import read_plain
@@ -70,6 +69,26 @@ _SOON = 60
 """Seconds that a lease is granted which was gone when the recorder asked: what it held lived for a moment."""
 _UNKNOWN = 3600
 """The same for a lease that nothing is known of. Without one its keys would live for ever."""
+
+
+class ApplyChangesDependencies(Protocol):
+    """Dependencies for applying the change log to a local snapshot file."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+
+class RestorePointDependencies(ApplyChangesDependencies, Protocol):
+    """Dependencies for building the database of a restore point in scratch space."""
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +163,12 @@ def fetch_moment(
 
 
 def put_behind(
-    moment: Moment, plain: Path, *, ports: Toolset, known: Sequence[Snapshot] = (), history: KeptHistory = AS_KEPT
+    moment: Moment,
+    plain: Path,
+    *,
+    ports: ApplyChangesDependencies,
+    known: Sequence[Snapshot] = (),
+    history: KeptHistory = AS_KEPT,
 ) -> BuiltMoment:
     """Put the changes of a moment behind the plain snapshot that it begins with, in place. Raises as `fetch_moment`."""
     with _reading(ChangesBehind(moment, ports.archive, ports.decoder), plain.parent) as gathered:
@@ -341,7 +365,7 @@ def _hashing(
 
 @contextmanager
 def open_moment(
-    moment: Moment, *, ports: Toolset, known: Sequence[Snapshot] = (), history: KeptHistory = AS_KEPT
+    moment: Moment, *, ports: RestorePointDependencies, known: Sequence[Snapshot] = (), history: KeptHistory = AS_KEPT
 ) -> Iterator[BuiltMoment]:
     """Lend the plain database of a moment. `known` and `history` as with `fetch_moment`; raises likewise."""
     snapshot = moment.snapshot
@@ -376,7 +400,7 @@ def changes_before(snapshot: Snapshot, catalogue: Catalogue, log: ChangeLog) -> 
     return moment if moment is not None and is_one_history(moment.snapshot, snapshot) else None
 
 
-def prove_changes(snapshot: Snapshot, before: Moment, *, ports: Toolset) -> ProvenChanges:
+def prove_changes(snapshot: Snapshot, before: Moment, *, ports: RestorePointDependencies) -> ProvenChanges:
     """Build a snapshot from `changes_before`, and compare. Raises LocalStorageFull, Cancelled, ConfigError."""
     behind = str(before.snapshot.id)
     expected = snapshot.manifest.database.hash_kv

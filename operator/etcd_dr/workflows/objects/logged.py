@@ -20,9 +20,10 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from etcd_dr import boltdb
+from etcd_dr.boltdb.peek import FileVersions
 from etcd_dr.domain.changes.change_log import HIGHEST_REVISION, ChangeLog, Moment, Segment, SegmentRecord, Span
 from etcd_dr.domain.changes.choosing import need_history
 from etcd_dr.domain.changes.payload import Change, cut
@@ -30,6 +31,7 @@ from etcd_dr.domain.database import KeyVersion, key_of
 from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.objects.deletions import BY_THEMSELVES, NOISE, ObjectDeletion, recent_deletions
 from etcd_dr.domain.objects.stored import may_be_going, read_object
+from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.domain.protobuf import Malformed
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.raised_revisions import revision_of
@@ -38,18 +40,18 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 from etcd_dr.domain.text import moment as moment_words
 from etcd_dr.errors import EtcdError, SnapshotDamaged
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.etcd import HistoryConnector
 from etcd_dr.workflows.changes.behind import read_ahead, read_instead
-from etcd_dr.workflows.changes.build import AS_KEPT, WHOLE_HISTORY, KeptHistory, open_moment
+from etcd_dr.workflows.changes.build import AS_KEPT, WHOLE_HISTORY, KeptHistory, RestorePointDependencies, open_moment
 from etcd_dr.workflows.changes.read import UNUSABLE, read_segment
 from etcd_dr.workflows.objects.find import ObjectHistory, VersionOf
-from etcd_dr.workflows.objects.places import Minutes, OpenDatabase, live_minutes, open_stored
-
-if TYPE_CHECKING:
-    from etcd_dr.boltdb.peek import FileVersions
-    from etcd_dr.domain.objects.wanted import Wanted
-    from etcd_dr.ports.etcd import HistoryConnector
-
+from etcd_dr.workflows.objects.places import (
+    Minutes,
+    OpenDatabase,
+    StoredSnapshotDependencies,
+    live_minutes,
+    open_stored,
+)
 
 _ROUNDED = timedelta(seconds=1)
 """Names of segments have whole seconds."""
@@ -62,6 +64,10 @@ _MOST_COMPARED = 3
 """So many gaps are looked into: two snapshots are read for each."""
 _MINUTES = timedelta(minutes=10)
 """What a member remembers at most, where the API server compacts it."""
+
+
+class LoggedObjectsDependencies(RestorePointDependencies, StoredSnapshotDependencies, Protocol):
+    """Dependencies for searching the change log for Kubernetes objects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +110,11 @@ class LivingKeys:
 
 
 def _read_living(
-    members: HistoryConnector | None, snapshots: Sequence[Snapshot], *, ports: Toolset, tell: Callable[[str], object]
+    members: HistoryConnector | None,
+    snapshots: Sequence[Snapshot],
+    *,
+    ports: LoggedObjectsDependencies,
+    tell: Callable[[str], object],
 ) -> LivingKeys:
     """Return the keys of the newest state at hand; none where there is no such state. `snapshots` are oldest first.
 
@@ -113,7 +123,7 @@ def _read_living(
     if members is not None:
         with ExitStack() as opened:
             try:
-                minutes = live_minutes(members, opened, ports=ports, tell=tell, deadline=_SECONDS)
+                minutes = live_minutes(members, opened, clock=ports.context.clock, tell=tell, deadline=_SECONDS)
                 if minutes is not None:
                     # A member is newer than all that is recorded, whatever revisions a recovery gave it.
                     return LivingKeys(frozenset(map(hash, minutes.history.keys())), HIGHEST_REVISION)
@@ -130,7 +140,7 @@ def _read_living(
     return LivingKeys()
 
 
-def read_keys(snapshot: Snapshot, *, ports: Toolset) -> frozenset[int]:
+def read_keys(snapshot: Snapshot, *, ports: StoredSnapshotDependencies) -> frozenset[int]:
     """Return the hashes of the keys that a snapshot has. Raises as `open_stored`."""
     with open_stored(snapshot, ports=ports) as database:
         return frozenset(map(hash, database.versions.keys()))
@@ -165,7 +175,7 @@ class LoggedObjects:
 
     log: ChangeLog
     catalogue: Catalogue
-    ports: Toolset
+    ports: LoggedObjectsDependencies
     members: HistoryConnector | None = None
     tell: Callable[[str], object] = lambda _: None
     _latest: dict[bytes, _Latest] = field(default_factory=dict, repr=False, compare=False)
@@ -400,7 +410,9 @@ def _picked(record: SegmentRecord, payload: bytes, wanted: Wanted) -> list[Chang
 
 
 @contextmanager
-def open_logged(moment: Moment, *, ports: Toolset, history: KeptHistory = AS_KEPT) -> Iterator[LoggedDatabase]:
+def open_logged(
+    moment: Moment, *, ports: RestorePointDependencies, history: KeptHistory = AS_KEPT
+) -> Iterator[LoggedDatabase]:
     """Lend the database of a moment between two snapshots. Raises as `open_moment`."""
     with open_moment(moment, ports=ports, history=history) as built, boltdb.open_versions(built.path) as versions:
         name = f"{moment.snapshot.id} plus {count(built.changes, 'change')}"

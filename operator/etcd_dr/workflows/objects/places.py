@@ -15,13 +15,22 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.documents import as_document
+from etcd_dr.domain.objects.deletions import ObjectDeletion
+from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.domain.text import moment, plain
 from etcd_dr.errors import EtcdError, NoUsableMember, SnapshotDamaged, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Clock, Context
+from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector, HistoryConnector, KeyHistory
+from etcd_dr.ports.machine import ScratchSpace
+from etcd_dr.ports.object_store import Decoder
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.objects.find import (
     ClusterChoice,
     FoundObjects,
@@ -31,19 +40,41 @@ from etcd_dr.workflows.objects.find import (
     find_live,
     holds_others,
 )
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.objects.deletions import ObjectDeletion
-    from etcd_dr.domain.objects.wanted import Wanted
-    from etcd_dr.domain.snapshots.snapshot import Snapshot
-    from etcd_dr.ports.context import Context
-    from etcd_dr.ports.etcd import DatabaseHistory, HistoryConnector, KeyHistory
-    from etcd_dr.workflows import Toolset
-
+from etcd_dr.workflows.snapshots.stream import read_plain, receive_stream
+from etcd_dr.workflows.watched.unwrap import UnwrapDependencies, unwrap_file
 
 MOST_SNAPSHOTS = 10
 """So many stored snapshots are read for something that is nowhere."""
 _HISTORY_SECONDS = 60.0
+
+
+class StoredSnapshotDependencies(Protocol):
+    """Dependencies for opening a snapshot from the store."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
+
+
+class LiveSnapshotDependencies(Protocol):
+    """Dependencies for reading a temporary snapshot from a running member."""
+
+    @property
+    def connector(self) -> EtcdConnector: ...
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +118,8 @@ def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: 
 
 
 @contextmanager
-def open_file(path: Path, *, ports: Toolset) -> Iterator[OpenDatabase]:
+def open_file(path: Path, *, ports: UnwrapDependencies) -> Iterator[OpenDatabase]:
     """Lend a database file in any envelope. Raises SnapshotDamaged, and as `unwrap_file`."""
-    from etcd_dr.workflows.watched.unwrap import unwrap_file  # noqa: PLC0415 - for this place alone
 
     with unwrap_file(path, name=str(path), ports=ports) as plain:
         taken_at = plain.name.taken_at or plain.changed_at
@@ -98,9 +128,8 @@ def open_file(path: Path, *, ports: Toolset) -> Iterator[OpenDatabase]:
 
 
 @contextmanager
-def open_stored(snapshot: Snapshot, *, ports: Toolset) -> Iterator[OpenDatabase]:
+def open_stored(snapshot: Snapshot, *, ports: StoredSnapshotDependencies) -> Iterator[OpenDatabase]:
     """Lend a stored snapshot. Raises SnapshotDamaged, StoreError, IdentityMissing, DecryptionFailed, LocalStorageFull."""
-    from etcd_dr.workflows.snapshots.stream import read_plain  # noqa: PLC0415 - a plain file is listed without that
 
     manifest = snapshot.manifest
     with ports.scratch.create(expected_bytes=manifest.database.size_bytes) as plain:
@@ -110,9 +139,8 @@ def open_stored(snapshot: Snapshot, *, ports: Toolset) -> Iterator[OpenDatabase]
 
 
 @contextmanager
-def open_now(ports: Toolset) -> Iterator[OpenDatabase]:
+def open_now(ports: LiveSnapshotDependencies) -> Iterator[OpenDatabase]:
     """Lend what a member holds now, by a snapshot that is kept nowhere. Raises NoUsableMember."""
-    from etcd_dr.workflows.snapshots.stream import receive_stream  # noqa: PLC0415 - likewise
 
     context = ports.context
     connector = ports.connector
@@ -205,14 +233,14 @@ class Places:
 
 
 def member_minutes(
-    members: HistoryConnector | None, *, ports: Toolset, tell: Callable[[str], object]
+    members: HistoryConnector | None, *, ports: LiveSnapshotDependencies, tell: Callable[[str], object]
 ) -> Iterator[Minutes]:
     """Lend the last minutes of one member, else a snapshot that is kept nowhere; nothing where neither can be had.
 
     `members` None: only Talos leads to them. `tell` is given why one could not be read.
     """
     with ExitStack() as opened:
-        minutes = live_minutes(members, opened, ports=ports, tell=tell) if members is not None else None
+        minutes = live_minutes(members, opened, clock=ports.context.clock, tell=tell) if members is not None else None
         if minutes is None:
             try:
                 minutes = Minutes.of(opened.enter_context(open_now(ports)))
@@ -226,7 +254,7 @@ def live_minutes(
     members: HistoryConnector,
     opened: ExitStack,
     *,
-    ports: Toolset,
+    clock: Clock,
     tell: Callable[[str], object],
     deadline: float = _HISTORY_SECONDS,
 ) -> Minutes | None:
@@ -243,11 +271,13 @@ def live_minutes(
                 tell(str(error))
                 continue
             opened.push(tried.pop_all())
-            return Minutes(f"etcd at {endpoint}, revision {known}", found, taken_at=ports.context.clock.now())
+            return Minutes(f"etcd at {endpoint}, revision {known}", found, taken_at=clock.now())
     return None
 
 
-def stored_minutes(snapshots: Iterable[Snapshot], *, ports: Toolset, limit: int) -> Iterator[Minutes]:
+def stored_minutes(
+    snapshots: Iterable[Snapshot], *, ports: StoredSnapshotDependencies, limit: int
+) -> Iterator[Minutes]:
     """Lend the last minutes of one sound snapshot after the other, the newest first, `limit` at most. They are given oldest first."""
     sound = [each for each in snapshots if not each.is_damaged]
     for snapshot in sound[::-1][:limit]:

@@ -17,6 +17,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.examination import bumped_hash_kv
@@ -30,8 +31,10 @@ from etcd_dr.domain.snapshots.raised_revisions import bump_for, highest_logged
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.machine import FileSink, RestoreOrder, whole_file
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.machine import FileSink, RestoreOrder, Restorer, ScratchDirectories, whole_file
+from etcd_dr.ports.object_store import Decoder
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment, room_for
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.stream import fetch_snapshot
@@ -39,6 +42,32 @@ from etcd_dr.workflows.snapshots.stream import fetch_snapshot
 _BLOCK_BYTES = 1 << 20
 _ALONE = ("http://localhost:2380",)
 """The peer URL of a member that nobody starts."""
+
+
+class SingleMemberRestoreDependencies(Protocol):
+    """Dependencies for restoring a snapshot as a single-member cluster."""
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def restorer(self) -> Restorer: ...
+
+
+class RevisionBumpDependencies(SingleMemberRestoreDependencies, Protocol):
+    """Dependencies for downloading a snapshot and bumping its revision."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def directories(self) -> ScratchDirectories: ...
+
+    @property
+    def files(self) -> FileSink: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +86,7 @@ def fetch_raised(
     moment: Moment,
     destination: Path,
     *,
-    ports: Toolset,
+    ports: RevisionBumpDependencies,
     files: FileSink,
     overwrite: bool = False,
     known: Sequence[Snapshot] = (),
@@ -77,7 +106,7 @@ def fetch_raised(
         data_dir = directory / "raised.etcd"
         built = _fetch(moment, plain, ports=ports, known=known)  # 2
         with ports.context.phase("bumping the revision"):
-            before = _status(plain, ports, before_bump=True)
+            before = _status(plain, ports.context, before_bump=True)
             now = ports.context.clock.now()
             log = read_change_log(ports.archive)
             highest = highest_logged((span.last for span in log.spans), snapshots=known, until=now)
@@ -93,7 +122,7 @@ def fetch_raised(
                 checks_trailer=False,  # every page was read, and the result is proven by itself
             )
             plain.unlink()
-            after = _status(data_dir / DATABASE, ports)  # 3
+            after = _status(data_dir / DATABASE, ports.context)  # 3
         expected = bumped_hash_kv(before.hash_before_bump or 0, last_revision=before.revision, bump=by)
         if after.hash_kv != expected:
             raise SnapshotDamaged(
@@ -115,7 +144,7 @@ def restore_alone(
     plain: Path,
     data_dir: Path,
     *,
-    ports: Toolset,
+    ports: SingleMemberRestoreDependencies,
     server: EtcdVersion | None,
     name: str,
     peer_urls: tuple[str, ...],
@@ -145,7 +174,9 @@ def restore_alone(
     ports.restorer.restore(order, server=server, cancellation=ports.context.cancellation)
 
 
-def _fetch(moment: Moment, plain: Path, *, ports: Toolset, known: Sequence[Snapshot]) -> BuiltMoment | None:
+def _fetch(
+    moment: Moment, plain: Path, *, ports: RevisionBumpDependencies, known: Sequence[Snapshot]
+) -> BuiltMoment | None:
     if moment.segments:
         archive = ports.archive
         decoder = ports.decoder
@@ -154,14 +185,14 @@ def _fetch(moment: Moment, plain: Path, *, ports: Toolset, known: Sequence[Snaps
     return None
 
 
-def _status(database: Path, ports: Toolset, *, before_bump: bool = False) -> DatabaseStatus:
+def _status(database: Path, context: Context, *, before_bump: bool = False) -> DatabaseStatus:
     found = boltdb.examine(
         database,
         live_keys=False,
         with_hash_kv=not before_bump,
         before_bump=before_bump,
         status_hash=False,
-        stop=ports.context.raise_if_cancelled,
+        stop=context.raise_if_cancelled,
     )
     if found.status is None or not found.is_intact:
         first = f": {found.errors[0].detail}" if found.errors else ""

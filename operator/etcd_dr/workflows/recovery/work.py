@@ -13,7 +13,7 @@ from collections.abc import Callable, Container, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from etcd_dr.domain.cluster import parse_id_text
 from etcd_dr.domain.digest import Digest
@@ -39,17 +39,28 @@ from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import ControlPlane, Node, TalosActor, TalosFleet
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.ports.machine import JournalStore, PartFile, WorkPlace, WorkPlaces, whole_file
+from etcd_dr.ports.machine import FileSink, JournalStore, PartFile, Restorer, WorkPlace, WorkPlaces, whole_file
 from etcd_dr.ports.volumes import Volumes
-from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.journal import Recorder
+from etcd_dr.workflows.snapshots.commit import StoreCheckDependencies
+from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
 
 _GIB = 1 << 30
 _SETTLING_SECONDS = 30.0
 """An election is over in a few; etcd refuses changes until all members were connected for 5 (server.go, HealthInterval)."""
 
 Answer = TypeVar("Answer")
+
+
+class RecoveryStepDependencies(TakeSnapshotDependencies, StoreCheckDependencies, Protocol):
+    """Dependencies for the recovery steps that take, download or restore snapshots."""
+
+    @property
+    def files(self) -> FileSink: ...
+
+    @property
+    def restorer(self) -> Restorer: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +126,7 @@ class RecoveryPorts:
       be asked.
     """
 
-    tools: Toolset
+    tools: RecoveryStepDependencies
     etcd: AdminConnector | None
     pause: Pause
     journal: JournalStore

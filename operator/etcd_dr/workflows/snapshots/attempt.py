@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.database import DatabaseStatus
@@ -23,17 +24,40 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, Manifest
 from etcd_dr.domain.snapshots.member_choice import ObservedMember, RankedMember, choose_witnesses, proxy_candidate
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
-from etcd_dr.domain.snapshots.stream import CheckedStream
+from etcd_dr.domain.snapshots.stream import CheckedStream, SnapshotLimits
 from etcd_dr.errors import Busy, Cancelled, EtcdError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.context import Phase
+from etcd_dr.ports.context import Context, Phase
 from etcd_dr.ports.etcd import EtcdMember
-from etcd_dr.ports.machine import ScratchFile
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.machine import ScratchFile, ScratchSpace
+from etcd_dr.ports.object_store import Encoder
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.health.observe_members import LiveCluster
 from etcd_dr.workflows.snapshots.database import LiveHash, PlainFile, ask_hash, prove_consistent, prove_intact
 from etcd_dr.workflows.snapshots.stream import BLOCK_BYTES, StoredCopy, StoreStream, receive_stream
+
+
+class AttemptDependencies(Protocol):
+    """Dependencies for streaming a snapshot from one member to the store."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def encoder(self) -> Encoder: ...
+
+    @property
+    def guard(self) -> MemberGuard: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
 
 
 class MemberGuard:
@@ -166,7 +190,7 @@ class Received:
 class Attempt:
     """One attempt at one member."""
 
-    ports: Toolset
+    ports: AttemptDependencies
     hooks: SnapshotHooks
     snapshot_id: SnapshotId
     candidate: RankedMember
@@ -229,7 +253,7 @@ class Attempt:
 
     def _discard(self, key: str) -> None:
         try:
-            self.ports.store.delete(key)
+            self.ports.archive.store.delete(key)
         except StoreError as error:
             self.ports.context.events.emit(
                 "snapshot.not_discarded",
@@ -375,7 +399,7 @@ class Attempt:
         if copy.answer.result is ProofResult.FAILED:
             raise StoreError(
                 f"the stored data differs from the uploaded data: {copy.answer.detail}",
-                subject=self.ports.store.url(key),
+                subject=self.ports.archive.store.url(key),
                 next_step="No snapshot was stored. Check the store's disks and network, then try again.",
             )
         self.ports.context.raise_if_cancelled()

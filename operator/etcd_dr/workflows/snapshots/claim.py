@@ -13,9 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from etcd_dr import boltdb
 from etcd_dr.domain.cluster import id_text
@@ -25,15 +24,11 @@ from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, StoreError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import find_marker, read_marker
 from etcd_dr.workflows.health.observe_members import LiveCluster
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.verify import verify_snapshot
-
-if TYPE_CHECKING:
-    from etcd_dr.workflows.snapshots.take import SnapshotOrder
+from etcd_dr.workflows.snapshots.verify import VerifyDependencies, verify_snapshot
 
 
 def claim_prefix(
@@ -81,15 +76,15 @@ def claim_prefix(
     return extended, "extended"
 
 
-def meant_clusters(archive: Archive, order: SnapshotOrder, live: LiveCluster) -> frozenset[int]:
+def meant_clusters(archive: Archive, live: LiveCluster, *, requested_id: int | None) -> frozenset[int]:
     """Return the ids that a source may have: with endpoints of two clusters, the one that is meant; empty: any.
 
     The order may name it (that of a recovery does); else the marker must. Raises ForeignCluster where neither does.
     """
     if len(live.cluster_ids) < 2:
         return frozenset()
-    if order.cluster_id in live.cluster_ids:
-        return frozenset({order.cluster_id})
+    if requested_id in live.cluster_ids:
+        return frozenset({requested_id})
     marker = read_marker(archive)
     known = {i for i in live.cluster_ids if marker is not None and id_text(i) in marker.etcd_cluster_ids}
     if len(known) != 1:
@@ -106,34 +101,35 @@ def meant_clusters(archive: Archive, order: SnapshotOrder, live: LiveCluster) ->
     return frozenset(known)
 
 
-def claim_for(cluster_id: int, order: SnapshotOrder, *, ports: Toolset) -> Claim:
+def claim_for(cluster_id: int, *, claimed_by: str, accept_new_cluster_id: bool, ports: VerifyDependencies) -> Claim:
     """Claim the prefix for a cluster whose id it has, or which a person accepts. Of any other the content decides."""
+    claim = Claim(ports, cluster_id, claimed_by, accept_new_cluster_id)
     try:
-        marker = _claim(cluster_id, order, ports=ports, accept=order.accept_new_cluster_id)
+        marker = _claim(ports.archive, cluster_id, claimed_by=claimed_by, accept=accept_new_cluster_id)
     except ForeignCluster as refusal:
-        return Claim(order, ports, cluster_id, refusal=refusal)
+        return replace(claim, refusal=refusal)
     own_id = id_text(cluster_id)
     newest_id = marker.etcd_cluster_ids[-1]
     if newest_id == own_id:
-        return Claim(order, ports, cluster_id)
+        return claim
     warning = (
         f"the endpoints point to cluster {own_id}, but the store prefix was last used by cluster {newest_id}. If you "
         "ran a recovery, check whether the endpoints still point to the old cluster"
     )
-    return Claim(order, ports, cluster_id, warnings=(warning,))
+    return replace(claim, warnings=(warning,))
 
 
 def _claim(
-    cluster_id: int, order: SnapshotOrder, *, ports: Toolset, accept: bool, like: str | None = None
+    archive: Archive, cluster_id: int, *, claimed_by: str, accept: bool, like: str | None = None
 ) -> ClusterMarker:
     marker, change = claim_prefix(
-        ports.archive,
+        archive,
         etcd_cluster_id=cluster_id,
-        claimed_by=order.taken_by,
+        claimed_by=claimed_by,
         accept_new_cluster_id=accept,
     )
     if change:
-        ports.archive.emit("prefix.claimed", change=change, cluster_id=id_text(cluster_id), same_as=like)
+        archive.emit("prefix.claimed", change=change, cluster_id=id_text(cluster_id), same_as=like)
     return marker
 
 
@@ -141,9 +137,10 @@ def _claim(
 class Claim:
     """What an id says of whose cluster it is. `refusal`: the store does not know it."""
 
-    order: SnapshotOrder
-    ports: Toolset
+    ports: VerifyDependencies
     cluster_id: int
+    claimed_by: str
+    accept_new_cluster_id: bool
     refusal: ForeignCluster | None = None
     warnings: tuple[str, ...] = ()
 
@@ -153,7 +150,7 @@ class Claim:
         Of the same cluster an unknown id is added to the marker. Raises ForeignCluster for another cluster, whatever
         its id is, and where nothing speaks for an unknown one.
         """
-        if self.order.accept_new_cluster_id:
+        if self.accept_new_cluster_id:
             return ()
         if self.refusal is not None and content == EMPTY:
             raise self._refused("The cluster is empty")
@@ -182,7 +179,7 @@ class Claim:
                 refusal.next_step,
             )
             raise refusal
-        _claim(self.cluster_id, self.order, ports=self.ports, accept=True, like=snapshot)
+        _claim(self.ports.archive, self.cluster_id, claimed_by=self.claimed_by, accept=True, like=snapshot)
         seen = f"the cluster has a new ID ({id_text(self.cluster_id)}), but its data matches snapshot {snapshot}"
         return (f"{seen}. It is treated as the same cluster",)
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from typing import Protocol
 
 from etcd_dr.domain.cluster import Member, id_text
 from etcd_dr.domain.database import DatabaseStatus
@@ -33,21 +34,36 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Busy, Cancelled, StoreError, StoreFull
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.object_store import Encoder
+from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive, name_snapshot, unnamed_snapshots
 
 
-def check_can_store(ports: Toolset) -> None:
+class StoreCheckDependencies(Protocol):
+    """Dependencies for checking that a snapshot can be encoded and stored."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def encoder(self) -> Encoder: ...
+
+
+def check_can_store(ports: StoreCheckDependencies) -> None:
     """Raise what would keep a snapshot from being stored, as far as it shows without one.
 
     Credentials that may not write the store's probe may still write snapshots: then one is begun and given up again.
     Where they may not delete either, its empty object stays, so this is for what a person asks for, and not for every
     scheduled snapshot. Raises FileUnreadable, RecipientInvalid, ToolMissing, ToolFailed, StoreError.
     """
-    _ = ports.encoder
-    if not ports.store.guarantees().can_write:
+    ensure_configured(ports.encoder)
+    if not ports.archive.store.guarantees().can_write:
         snapshot_id = SnapshotId.create(ports.context.clock.now(), ports.context.tokens.token())
-        ports.store.put(ports.archive.layout.data(snapshot_id), b"", if_absent=True)
+        ports.archive.store.put(ports.archive.layout.data(snapshot_id), b"", if_absent=True)
         discard_folder(ports.archive, snapshot_id)
 
 

@@ -15,17 +15,36 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseCopy
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
+from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import TalosNode
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.control_plane import TalosFleet, TalosNode
+from etcd_dr.ports.machine import ScratchSpace
 
 _TRIES = 3
+
+
+class DisasterCopyDependencies(Protocol):
+    """Dependencies for copying database files from Talos nodes."""
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def fleet(self) -> TalosFleet: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +57,7 @@ class BestCopy:
 
 
 @contextmanager
-def best_copy(addresses: Sequence[str], *, ports: Toolset) -> Iterator[BestCopy]:
+def best_copy(addresses: Sequence[str], *, ports: DisasterCopyDependencies) -> Iterator[BestCopy]:
     """Yield the best intact copy. Raises AccessDenied where all nodes refuse, NoUsableMember where none gave one,
     LocalStorageFull where there is no room for a single one."""
     copies: list[DatabaseCopy] = []
@@ -81,7 +100,7 @@ def best_copy(addresses: Sequence[str], *, ports: Toolset) -> Iterator[BestCopy]
         yield BestCopy(best[1], best[0], tuple(copies))
 
 
-def _whole_copy(address: str, opened: ExitStack, ports: Toolset) -> tuple[DatabaseCopy, Path]:
+def _whole_copy(address: str, opened: ExitStack, ports: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
     """Return the first copy that is whole, else the last one; `opened` keeps its file."""
     for _ in range(_TRIES - 1):
         copy, path = _one_copy(address, opened, ports)
@@ -91,7 +110,7 @@ def _whole_copy(address: str, opened: ExitStack, ports: Toolset) -> tuple[Databa
     return _one_copy(address, opened, ports)
 
 
-def _one_copy(address: str, opened: ExitStack, ports: Toolset) -> tuple[DatabaseCopy, Path]:
+def _one_copy(address: str, opened: ExitStack, ports: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
     context = ports.context
     limits = ports.limits
     with closing(ports.fleet.open(address)) as node:

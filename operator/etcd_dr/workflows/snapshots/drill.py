@@ -27,6 +27,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr import __version__, boltdb
 from etcd_dr.config.cluster import DrillSection
@@ -54,19 +55,36 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import one_line
 from etcd_dr.errors import EtcdError, MemberUnreachable, ObjectMissing, RevisionUnavailable, SnapshotDamaged, StoreError
 from etcd_dr.ports.context import Phase
-from etcd_dr.workflows import Toolset
-from etcd_dr.workflows.changes.build import BuiltMoment, put_behind, room_for
+from etcd_dr.ports.etcd import EtcdLogin
+from etcd_dr.ports.machine import FileSink, MemberHost, ScratchDirectories
+from etcd_dr.workflows.changes.build import ApplyChangesDependencies, BuiltMoment, put_behind, room_for
 from etcd_dr.workflows.changes.read import UNUSABLE
-from etcd_dr.workflows.recovery.raise_revisions import restore_alone
+from etcd_dr.workflows.recovery.raise_revisions import SingleMemberRestoreDependencies, restore_alone
 from etcd_dr.workflows.snapshots.commit import record_proofs
 from etcd_dr.workflows.snapshots.database import MemberComparison, PlainFile, prove_intact
-from etcd_dr.workflows.snapshots.expectations import find_expectations, try_stored_key_files
+from etcd_dr.workflows.snapshots.expectations import KeyFileDependencies, find_expectations, try_stored_key_files
 from etcd_dr.workflows.snapshots.stream import fetch_snapshot
 
 _MEMBER = "drill"
 _CALL_SECONDS = 60.0
 _CHEAP_BYTES = 32 << 20
 """So much of the log is read, as it is stored, to come to the next snapshot."""
+
+
+class DrillDependencies(ApplyChangesDependencies, KeyFileDependencies, SingleMemberRestoreDependencies, Protocol):
+    """Dependencies for running a restore drill."""
+
+    @property
+    def directories(self) -> ScratchDirectories: ...
+
+    @property
+    def files(self) -> FileSink: ...
+
+    @property
+    def host(self) -> MemberHost: ...
+
+    @property
+    def login(self) -> EtcdLogin | None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +122,7 @@ class DrillOutcome:
 def drill_restore(
     snapshot: Snapshot,
     *,
-    ports: Toolset,
+    ports: DrillDependencies,
     settings: DrillSection,
     objective: timedelta | None = None,
     scratch: Path | None = None,
@@ -137,7 +155,7 @@ class _Refuted(Exception):
 @dataclass(slots=True)
 class _Drill:
     snapshot: Snapshot
-    ports: Toolset
+    ports: DrillDependencies
     settings: DrillSection
     server: EtcdVersion | None
     objective: timedelta | None
@@ -374,7 +392,9 @@ class _Drill:
         )
 
 
-def _compare_with_next(asked: MomentToDrill, built: BuiltMoment, plain: Path, ports: Toolset) -> DrillCheck | None:
+def _compare_with_next(
+    asked: MomentToDrill, built: BuiltMoment, plain: Path, ports: ApplyChangesDependencies
+) -> DrillCheck | None:
     """Go on from a moment to the next snapshot, and compare their hashes; None: there is none, it is too far, or has no hash."""
     following = asked.following
     way_on = asked.way_on

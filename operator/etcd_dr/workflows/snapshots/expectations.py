@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import Protocol, TypeVar
 
 from etcd_dr import boltdb
 from etcd_dr.domain.cluster_content import (
@@ -39,12 +39,11 @@ from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdLogin
+from etcd_dr.ports.kubernetes import ReadKeys, ValueKeys
 from etcd_dr.ports.machine import CompanionSource, GatheredFiles
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.object_store import Decoder
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.companions import read_companions
-
-if TYPE_CHECKING:
-    from etcd_dr.ports.kubernetes import ReadKeys, ValueKeys
 
 T = TypeVar("T")
 _EVENTS = b"/events/"
@@ -55,6 +54,22 @@ _QUICK_LOOK_FOR_ANY = 10_000
 _STOP_EVERY = 1000
 _HEAD_BYTES = 256
 """What stands before a value in its record, and the name of the key that it needs."""
+
+
+class KeyFileDependencies(Protocol):
+    """Dependencies for testing the API server's encryption keys against a stored snapshot."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def key_files(self) -> KeyFiles | None: ...
 
 
 def find_expectations(
@@ -208,7 +223,7 @@ def try_key_files(
         return ()
 
 
-def try_stored_key_files(plain: Path, manifest: Manifest, *, ports: Toolset) -> tuple[KeyFileTrial, ...]:
+def try_stored_key_files(plain: Path, manifest: Manifest, *, ports: KeyFileDependencies) -> tuple[KeyFileTrial, ...]:
     """Return the same for a stored snapshot, whose plain file is at hand. Where its companions cannot be opened, what
     was found when it was taken. Raises Cancelled."""
     files: Sequence[CompanionFile] = ()

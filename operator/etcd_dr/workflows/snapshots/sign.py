@@ -28,11 +28,10 @@ from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import Signatures, no_signing_key
-from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.archive import Archive, ReadRecord, unnamed_snapshots
 from etcd_dr.workflows.snapshots.commit import record_proofs
 from etcd_dr.workflows.snapshots.removal import bare_line
-from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
+from etcd_dr.workflows.snapshots.verify import VerifyDependencies, VerifyOutcome, verify_snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +101,7 @@ def _unsigned_line(archive: Archive, name: str, *, by: str) -> RemovedSnapshot |
     return bare_line(archive, snapshot_id, by=by, reason="deleted before trusted signers were configured")
 
 
-def examine(snapshot: Snapshot, *, ports: Toolset) -> Examined:
+def examine(snapshot: Snapshot, *, ports: VerifyDependencies) -> Examined:
     """Look at a snapshot: whole where a key opens it, else at its stored bytes. Raises LocalStorageFull, Cancelled,
     ConfigError."""
     try:

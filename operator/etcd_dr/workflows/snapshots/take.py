@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr import __version__
 from etcd_dr.domain.cluster import EtcdVersion, MemberList, id_text
@@ -49,11 +50,12 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.context import Phase
+from etcd_dr.ports.context import Pause, Phase
+from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.machine import GatheredFiles
-from etcd_dr.workflows import Toolset
+from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
-from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, Attempt, Received, SnapshotHooks
+from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, Attempt, AttemptDependencies, Received, SnapshotHooks
 from etcd_dr.workflows.snapshots.claim import Claim, claim_for, meant_clusters
 from etcd_dr.workflows.snapshots.commit import (
     commit_snapshot,
@@ -62,11 +64,25 @@ from etcd_dr.workflows.snapshots.commit import (
     stored_usage,
     topology_of,
 )
-from etcd_dr.workflows.snapshots.companions import gather_companions, store_companions
+from etcd_dr.workflows.snapshots.companions import CompanionOrder, gather_companions, store_companions
 from etcd_dr.workflows.snapshots.expectations import find_expectations, try_key_files
+from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 from etcd_dr.workflows.upkeep.record import await_defragmentation
 
 _DAMAGED_TRIES = 2
+
+
+class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol):
+    """Dependencies for taking a snapshot, which may verify an older snapshot to identify the cluster."""
+
+    @property
+    def companions(self) -> CompanionOrder | None: ...
+
+    @property
+    def connector(self) -> EtcdConnector: ...
+
+    @property
+    def pause(self) -> Pause: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +133,9 @@ class SnapshotOutcome:
         return tuple(p for p in self.snapshot.proofs if p.result is ProofResult.FAILED)
 
 
-def take_snapshot(order: SnapshotOrder, *, ports: Toolset, hooks: SnapshotHooks = NO_HOOKS) -> SnapshotOutcome:
+def take_snapshot(
+    order: SnapshotOrder, *, ports: TakeSnapshotDependencies, hooks: SnapshotHooks = NO_HOOKS
+) -> SnapshotOutcome:
     """Take a snapshot and return it with its proofs.
 
     Raises NoUsableMember or the only member's own error, SnapshotDamaged, ForeignCluster, StoreError,
@@ -131,7 +149,7 @@ class _Run:
     """One run: its order, its ports, and what has been learnt so far."""
 
     order: SnapshotOrder
-    ports: Toolset
+    ports: TakeSnapshotDependencies
     hooks: SnapshotHooks
     begun: float
     failed: list[FailedAttempt] = field(default_factory=list)
@@ -144,8 +162,8 @@ class _Run:
     claim: Claim | None = None
 
     def carry_out(self) -> SnapshotOutcome:
-        _ = self.ports.connector, self.ports.encoder  # what is wrong with the settings is said before any work
-        self.ports.store.signatures.try_out()
+        ensure_configured(self.ports.connector, self.ports.encoder)
+        self.ports.archive.store.signatures.try_out()
         for name in self.ports.scratch.sweep():  # 1
             self.ports.archive.emit("scratch.swept", level="warning", file=name)
         self.gathered = self._gather()  # 2
@@ -179,7 +197,12 @@ class _Run:
                     choice = self._choose(live)  # 3
                 except EtcdError as error:
                     raise broken or error from error.__cause__
-                self.claim = claim_for(choice.candidates[0].status.cluster_id, self.order, ports=self.ports)  # 4
+                self.claim = claim_for(
+                    choice.candidates[0].status.cluster_id,
+                    claimed_by=self.order.taken_by,
+                    accept_new_cluster_id=self.order.accept_new_cluster_id,
+                    ports=self.ports,
+                )  # 4
                 if not has_waited and await_defragmentation(self.ports.archive, self.ports.pause):
                     has_waited = True
                     continue
@@ -217,7 +240,7 @@ class _Run:
         choice = choose_member(
             live.members,
             quorum_revision=live.quorum_revision,
-            cluster_ids=meant_clusters(self.ports.archive, self.order, live),
+            cluster_ids=meant_clusters(self.ports.archive, live, requested_id=self.order.cluster_id),
             max_applied_lag=self.ports.limits.max_applied_lag,
             named_endpoint=self.order.endpoint,
         )
@@ -322,7 +345,8 @@ class _Run:
     def _warn_of_downgrade(self, received: Received) -> None:
         """An etcd 3.5 that is restored from this snapshot does not start."""
         if received.status.downgrade_to is not None:
-            from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415 - all rules, for a rare case
+            # Imported here so that an ordinary snapshot does not load the health rules.
+            from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415
 
             version = EtcdVersion.parse(received.source.status.version)
             commands = platform_named(self.order.platform)
@@ -367,7 +391,7 @@ class _Run:
             except (StoreError, Cancelled):
                 discard_folder(ports.archive, received.snapshot_id)
                 raise
-        guarantees = ports.store.guarantees()
+        guarantees = ports.archive.store.guarantees()
         if not guarantees.put_if_absent:
             self.warnings.append(f"the store does not support conditional writes: {guarantees.detail}")
             self.ports.archive.emit("store.unconditional_commit", level="warning", reason=guarantees.detail)
@@ -436,7 +460,7 @@ class _Run:
             stored_digest=received.stored.digest,
             stored_size_bytes=received.stored.size_bytes,
             stages=self.ports.encoder.stages,
-            commit="conditional" if self.ports.store.guarantees().put_if_absent else "unconditional",
+            commit="conditional" if self.ports.archive.store.guarantees().put_if_absent else "unconditional",
             fencing=order.fencing,
             is_confirmed=order.accept_new_cluster_id and SAFETY_LABEL not in order.labels,
             labels=dict(order.labels),
@@ -453,7 +477,8 @@ class _Run:
         """Return what the world has to be like where this snapshot wakes up; None: nothing is known of it."""
         if self.gathered is None:
             return self.expects
-        from etcd_dr.workflows.nodes.compare import describe_companions  # noqa: PLC0415 - loads all about nodes
+        # Imported here so that a snapshot without companion files does not load the node models.
+        from etcd_dr.workflows.nodes.compare import describe_companions  # noqa: PLC0415
 
         nodes = describe_companions(self.gathered.files, self.ports.context)
         return (self.expects or Expectations()).replace(nodes=nodes)

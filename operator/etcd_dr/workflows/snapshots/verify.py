@@ -15,13 +15,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr.domain.cluster import parse_id_text
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import (
     DecryptionFailed,
     EtcdDrError,
@@ -30,19 +31,35 @@ from etcd_dr.errors import (
     StoreError,
     UnsupportedFormat,
 )
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
+from etcd_dr.ports.machine import ScratchSpace
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.snapshots.commit import database_facts, record_proofs
 from etcd_dr.workflows.snapshots.companions import check_companions
 from etcd_dr.workflows.snapshots.database import PlainFile, prove_consistent, prove_intact
-from etcd_dr.workflows.snapshots.expectations import find_expectations, try_stored_key_files
+from etcd_dr.workflows.snapshots.expectations import KeyFileDependencies, find_expectations, try_stored_key_files
 from etcd_dr.workflows.snapshots.stream import Decoded, StoredAnswer, decode_stored, read_back, unreadable
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # this module loads numpy
     from etcd_dr.workflows.changes.build import ProvenChanges
 
-
 _SAME_IN_FILE_AND_MANIFEST = ("revision", "compact_revision", "status_hash", "live_keys", "all_records", "size_bytes")
+
+
+class VerifyDependencies(KeyFileDependencies, Protocol):
+    """Dependencies for verifying a stored snapshot."""
+
+    @property
+    def etcd(self) -> EtcdConnector | None: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
+
+    @property
+    def login(self) -> EtcdLogin | None: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +110,9 @@ class VerifyOutcome:
         return any(p.result is ProofResult.FAILED for p in self.proofs)
 
 
-def verify_snapshot(snapshot: Snapshot, *, up_to: ProofLevel, ports: Toolset, record: bool = True) -> VerifyOutcome:
+def verify_snapshot(
+    snapshot: Snapshot, *, up_to: ProofLevel, ports: VerifyDependencies, record: bool = True
+) -> VerifyOutcome:
     """Verify a snapshot up to a level (`stored`, `intact` or `consistent`) and return what was found.
 
     With `record`, conclusive proofs are appended to the store; one that refuses is told in the outcome. Raises
@@ -106,7 +125,7 @@ def verify_snapshot(snapshot: Snapshot, *, up_to: ProofLevel, ports: Toolset, re
 class _Verification:
     snapshot: Snapshot
     up_to: ProofLevel
-    ports: Toolset
+    ports: VerifyDependencies
     proofs: list[Proof] = field(default_factory=list)
     not_made: list[NotMade] = field(default_factory=list)
     key_files: tuple[KeyFileTrial, ...] | None = None

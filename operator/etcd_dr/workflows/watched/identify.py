@@ -20,8 +20,9 @@ from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.watched.classification import NameMatch, match_name
 from etcd_dr.domain.watched.file_kind import HEAD_BYTES, Content, FileFormat, FileKind, recognise
 from etcd_dr.errors import DecryptionFailed, IdentityMissing, SnapshotDamaged, UnsupportedFormat
-from etcd_dr.workflows import Toolset
-from etcd_dr.workflows.watched.unwrap import MAX_LAYERS, MAX_PLAIN_BYTES
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.object_store import Decoder
+from etcd_dr.workflows.watched.unwrap import MAX_LAYERS, MAX_PLAIN_BYTES, UnwrapDependencies
 
 _COMPRESSED = (FileFormat.GZIP, FileFormat.ZSTD, FileFormat.XZ, FileFormat.BZIP2, FileFormat.ZLIB)
 _CHUNK_BYTES = 1 << 20
@@ -39,7 +40,7 @@ def read_head(chunks: Iterator[bytes]) -> bytes:
     return bytes(head)
 
 
-def identify_head(head: bytes, *, ports: Toolset) -> Content | None:
+def identify_head(head: bytes, *, ports: UnwrapDependencies) -> Content | None:
     """Return the content of a file from its first bytes, or None if the whole file is needed."""
     for _ in range(MAX_LAYERS):
         kind = _recognize(head)
@@ -47,20 +48,20 @@ def identify_head(head: bytes, *, ports: Toolset) -> Content | None:
             return kind.content
         if kind.format not in _COMPRESSED:
             return None
-        head = read_head(_Stream(_decompress([head], kind, ports), ports))
+        head = read_head(_Stream(_decompress([head], kind, ports.decoder), ports.context))
         if len(head) < HEAD_BYTES // 2:
             return None
     return None
 
 
-def identify_file(path: Path, *, ports: Toolset) -> Content:
+def identify_file(path: Path, *, ports: UnwrapDependencies) -> Content:
     """Return the content of a local file. Raises LocalStorageFull, ToolMissing, ToolFailed and Cancelled."""
     with path.open("rb") as file:
         return _identify(_read(file), ports, depth=0)
 
 
-def _identify(chunks: Iterator[bytes], ports: Toolset, *, depth: int) -> Content:
-    stream = _Stream(chunks, ports)
+def _identify(chunks: Iterator[bytes], ports: UnwrapDependencies, *, depth: int) -> Content:
+    stream = _Stream(chunks, ports.context)
     head = read_head(stream)
     kind = _recognize(head)
     if kind.content is Content.DATABASE:
@@ -79,9 +80,9 @@ def _identify(chunks: Iterator[bytes], ports: Toolset, *, depth: int) -> Content
     return Content.UNDECODABLE if len(head) < HEAD_BYTES or content is Content.UNDECODABLE else Content.FAILED_OUTPUT
 
 
-def _identify_layer(kind: FileKind, chunks: Iterator[bytes], ports: Toolset, *, depth: int) -> Content:
+def _identify_layer(kind: FileKind, chunks: Iterator[bytes], ports: UnwrapDependencies, *, depth: int) -> Content:
     if kind.format in _COMPRESSED:
-        return _identify(_decompress(chunks, kind, ports), ports, depth=depth)
+        return _identify(_decompress(chunks, kind, ports.decoder), ports, depth=depth)
     if kind.format is FileFormat.FRAMED:
         return _identify(chain([next(chunks)[kind.start :]], chunks), ports, depth=depth)
     with ports.scratch.create(expected_bytes=HEAD_BYTES) as scratch:
@@ -119,7 +120,7 @@ def _identify_archive(members: Iterator[tuple[str, Content]]) -> Content:
     return content or Content.FAILED_OUTPUT
 
 
-def _identify_tar_members(path: Path, ports: Toolset, *, depth: int) -> Iterator[tuple[str, Content]]:
+def _identify_tar_members(path: Path, ports: UnwrapDependencies, *, depth: int) -> Iterator[tuple[str, Content]]:
     with tarfile.open(path, "r:") as archive, path.open("rb") as raw:
         for member in archive:
             if not member.isfile():
@@ -133,7 +134,7 @@ def _identify_tar_members(path: Path, ports: Toolset, *, depth: int) -> Iterator
             yield member.name, _identify(_read(file, limit_bytes=member.size), ports, depth=depth)
 
 
-def _identify_zip_members(path: Path, ports: Toolset, *, depth: int) -> Iterator[tuple[str, Content]]:
+def _identify_zip_members(path: Path, ports: UnwrapDependencies, *, depth: int) -> Iterator[tuple[str, Content]]:
     try:
         archive = zipfile.ZipFile(path)
     except zipfile.BadZipFile:
@@ -155,7 +156,7 @@ def _identify_zip_members(path: Path, ports: Toolset, *, depth: int) -> Iterator
                 yield member.filename, Content.UNSUPPORTED
 
 
-def _damaged_zip_has_database(path: Path, ports: Toolset, *, depth: int) -> bool:
+def _damaged_zip_has_database(path: Path, ports: UnwrapDependencies, *, depth: int) -> bool:
     """Search the entry headers, because a truncated zip archive has lost the directory at its end."""
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         offset = data.find(_ZIP_ENTRY_SIGNATURE)
@@ -166,7 +167,7 @@ def _damaged_zip_has_database(path: Path, ports: Toolset, *, depth: int) -> bool
     return False
 
 
-def _identify_zip_entry(path: Path, offset: int, packed_bytes: int, ports: Toolset, depth: int) -> Content:
+def _identify_zip_entry(path: Path, offset: int, packed_bytes: int, ports: UnwrapDependencies, depth: int) -> Content:
     """Decode an entry directly, because `zipfile` returns no data from a small entry with a wrong checksum."""
     with path.open("rb") as file:
         file.seek(max(offset, 0))
@@ -191,8 +192,8 @@ def _read(file: IO[bytes], *, limit_bytes: int = MAX_PLAIN_BYTES) -> Iterator[by
         yield chunk
 
 
-def _decompress(chunks: Iterable[bytes], kind: FileKind, ports: Toolset) -> Iterator[bytes]:
-    return ports.decoder.decompress(_small_slices_first(chunks), stage=StageFacts(name=kind.format.value), subject="")
+def _decompress(chunks: Iterable[bytes], kind: FileKind, decoder: Decoder) -> Iterator[bytes]:
+    return decoder.decompress(_small_slices_first(chunks), stage=StageFacts(name=kind.format.value), subject="")
 
 
 def _small_slices_first(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -211,10 +212,10 @@ def _small_slices_first(chunks: Iterable[bytes]) -> Iterator[bytes]:
 class _Stream:
     """An iterator over decoded chunks that stops at a decoding error and keeps it in `error`."""
 
-    def __init__(self, chunks: Iterator[bytes], ports: Toolset) -> None:
+    def __init__(self, chunks: Iterator[bytes], context: Context) -> None:
         self.error: SnapshotDamaged | UnsupportedFormat | None = None
         self._chunks = chunks
-        self._context = ports.context
+        self._context = context
         self._total_bytes = 0
 
     def __iter__(self) -> _Stream:

@@ -32,6 +32,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr import __version__, boltdb
 from etcd_dr.domain.backup_names import EARLIEST
@@ -45,14 +46,14 @@ from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Catalogue
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
+from etcd_dr.domain.snapshots.stream import TRAILER_BYTES, SnapshotLimits
 from etcd_dr.domain.text import moment
 from etcd_dr.domain.watched.file_kind import FileFormat
 from etcd_dr.domain.watched.imported_time import ImportedTime, TimeClues, check_taken_at, imported_time
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, TimeUnknown, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import ObjectStore, StoreEntry
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.object_store import Encoder, ObjectStore, StoreEntry
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.commit import (
     commit_snapshot,
     database_facts,
@@ -63,7 +64,13 @@ from etcd_dr.workflows.snapshots.commit import (
 from etcd_dr.workflows.snapshots.database import PlainFile, prove_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.stream import StoredCopy, StoreStream
-from etcd_dr.workflows.watched.unwrap import MAX_PLAIN_BYTES, UnwrappedFile, read_chunks, unwrap_file
+from etcd_dr.workflows.watched.unwrap import (
+    MAX_PLAIN_BYTES,
+    UnwrapDependencies,
+    UnwrappedFile,
+    read_chunks,
+    unwrap_file,
+)
 
 NOT_A_SNAPSHOT = (SnapshotDamaged, UnsupportedFormat, DecryptionFailed, TimeUnknown)
 """What is wrong with one file and says nothing about the next."""
@@ -87,6 +94,19 @@ _TIMES = {
 """Where the protobuf of a kind has its times: field numbers from the outside in."""
 _TEXT_TIME = re.compile(rb'"(?:renewTime|lastTimestamp|eventTime)": ?"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?Z"')
 """Where a time stands as text: in what is stored as JSON, and in the leader annotation of clusters before 1.14."""
+
+
+class ImportDependencies(UnwrapDependencies, Protocol):
+    """Dependencies for importing a backup file into the store."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def encoder(self) -> Encoder: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +135,7 @@ class ImportOutcome:
     warnings: tuple[str, ...]
 
 
-def import_file(path: Path, order: ImportOrder, catalogue: Catalogue, *, ports: Toolset) -> ImportOutcome:
+def import_file(path: Path, order: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies) -> ImportOutcome:
     """Import a local file. `catalogue` is that of the cluster it is imported for.
 
     Raises UsageError for a time in the future, TimeUnknown, what `unwrap_file` raises, SnapshotDamaged (the database
@@ -128,13 +148,13 @@ def import_file(path: Path, order: ImportOrder, catalogue: Catalogue, *, ports: 
         ).carry_out()
 
 
-def import_object(key: str, order: ImportOrder, catalogue: Catalogue, *, ports: Toolset) -> ImportOutcome:
+def import_object(key: str, order: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies) -> ImportOutcome:
     """Import an object of the same store, by its key. Raises as `import_file`, and ObjectMissing."""
     check_taken_at(order.taken_at, now=ports.context.clock.now())
-    stored = ports.store.head(key)
+    stored = ports.archive.store.head(key)
     with (
         _downloaded(stored, ports) as path,
-        unwrap_file(path, name=ports.store.url(key), ports=ports, limit_bytes=order.limit_bytes) as plain,
+        unwrap_file(path, name=ports.archive.store.url(key), ports=ports, limit_bytes=order.limit_bytes) as plain,
     ):
         name = key.rsplit("/", 1)[-1]
         words = f"--object {shlex.quote(key)}"
@@ -150,9 +170,12 @@ def foreign_objects(store: ObjectStore, prefix: str, *, layout: ClusterLayout) -
 
 
 @contextmanager
-def _downloaded(stored: StoreEntry, ports: Toolset) -> Iterator[Path]:
+def _downloaded(stored: StoreEntry, ports: ImportDependencies) -> Iterator[Path]:
     with ports.scratch.create(expected_bytes=stored.size_bytes) as scratch:
-        with ports.context.phase("fetching", total_bytes=stored.size_bytes), ports.store.read(stored.key) as chunks:
+        with (
+            ports.context.phase("fetching", total_bytes=stored.size_bytes),
+            ports.archive.store.read(stored.key) as chunks,
+        ):
             for chunk in ports.context.follow(chunks):
                 scratch.append(chunk)
         yield scratch.path
@@ -179,7 +202,7 @@ class FileImport:
     plain: UnwrappedFile
     order: ImportOrder
     catalogue: Catalogue
-    ports: Toolset
+    ports: ImportDependencies
     event: str = "snapshot.imported"
     digests: _Digests = field(init=False)
     warnings: list[str] = field(default_factory=list)
@@ -391,7 +414,7 @@ class FileImport:
             stored_digest=copy.digest,
             stored_size_bytes=copy.size_bytes,
             stages=self.stages,
-            commit="conditional" if ports.store.guarantees().put_if_absent else "unconditional",
+            commit="conditional" if ports.archive.store.guarantees().put_if_absent else "unconditional",
             labels={
                 **order.labels,
                 "import.layers": ",".join(self.plain.layers),

@@ -26,6 +26,7 @@ from datetime import datetime
 from itertools import chain
 from operator import attrgetter
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import DatabaseStatus
@@ -66,7 +67,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Phase
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import stored_usage
@@ -74,7 +75,7 @@ from etcd_dr.workflows.snapshots.database import PlainFile, ask_hash, prove_cons
 from etcd_dr.workflows.snapshots.removal import delete_objects, line_of, list_lines
 from etcd_dr.workflows.snapshots.stream import StoredAnswer, StoredCopy
 from etcd_dr.workflows.watched.identify import identify_file, identify_head, read_head
-from etcd_dr.workflows.watched.import_file import BOOTSTRAP_LABEL, FileImport, ImportOrder
+from etcd_dr.workflows.watched.import_file import BOOTSTRAP_LABEL, FileImport, ImportDependencies, ImportOrder
 from etcd_dr.workflows.watched.store import WatchedFiles, read_ledger
 from etcd_dr.workflows.watched.unwrap import unwrap_file
 
@@ -82,6 +83,13 @@ _LARGE_FILE_BYTES = 16 << 20
 """A skipped file of this size counts toward the read limit, which bounds the download of unrelated archives."""
 _NO_RECORD = "files with missing, unsigned or unreadable etcd-dr metadata"
 _OMITTED = "hidden files and symbolic links"
+
+
+class ExternalBackupDependencies(ImportDependencies, Protocol):
+    """Dependencies for verifying and recording external backups."""
+
+    @property
+    def etcd(self) -> EtcdConnector | None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +122,7 @@ def watch_files(
     order: WatchOrder,
     files: WatchedFiles,
     *,
-    ports: Toolset,
+    ports: ExternalBackupDependencies,
     on_file: Callable[[FoundFile, int, int], object] = lambda *_: None,
 ) -> WatchOutcome:
     """Make one round. `on_file` hears of each file before it is read, with its number and how many there are.
@@ -124,7 +132,7 @@ def watch_files(
     return _Round(order, files, ports, on_file).carry_out()
 
 
-def read_newest_good(order: WatchOrder, files: WatchedFiles, *, ports: Toolset) -> None:
+def read_newest_good(order: WatchOrder, files: WatchedFiles, *, ports: ExternalBackupDependencies) -> None:
     """Read new files, the newest first, until none that is left is newer than a good one: a recovery
     waits for no other.
 
@@ -143,7 +151,7 @@ def read_newest_good(order: WatchOrder, files: WatchedFiles, *, ports: Toolset) 
 class _Round:
     order: WatchOrder
     files: WatchedFiles
-    ports: Toolset
+    ports: ExternalBackupDependencies
     on_file: Callable[[FoundFile, int, int], object]
     bad: list[BadFile] = field(default_factory=list)
     denied: list[StoreDenied] = field(default_factory=list)
@@ -426,7 +434,7 @@ class _WatchedCopy:
 
 
 def _record_file(
-    path: Path, watched: _WatchedCopy, order: ImportOrder, catalogue: Catalogue, *, ports: Toolset
+    path: Path, watched: _WatchedCopy, order: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies
 ) -> None:
     """Record the file as a snapshot; `path` is a copy of it on this machine.
 

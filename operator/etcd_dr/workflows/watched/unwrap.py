@@ -23,7 +23,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import IO
+from typing import IO, Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.backup_names import EARLIEST, NameFacts, read_file_name
@@ -43,8 +43,8 @@ from etcd_dr.domain.watched.padding import check_padding
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import ScratchFile
-from etcd_dr.workflows import Toolset
+from etcd_dr.ports.machine import ScratchFile, ScratchSpace
+from etcd_dr.ports.object_store import Decoder
 
 MAX_LAYERS = 4
 _MOST_FILES = 1000
@@ -53,6 +53,19 @@ MAX_PLAIN_BYTES = 64 << 30
 """More than any etcd: 8 GiB is the largest quota that etcd itself recommends."""
 
 _CHUNK_BYTES = 1 << 20
+
+
+class UnwrapDependencies(Protocol):
+    """Dependencies for decoding the layers of a backup file."""
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +88,7 @@ class UnwrappedFile:
 
 @contextmanager
 def unwrap_file(
-    path: Path, *, name: str, ports: Toolset, limit_bytes: int = MAX_PLAIN_BYTES
+    path: Path, *, name: str, ports: UnwrapDependencies, limit_bytes: int = MAX_PLAIN_BYTES
 ) -> Iterator[UnwrappedFile]:
     """Yield what lies inside. `name` is what the file was called where it came from, and names it in errors.
 
@@ -250,7 +263,7 @@ class _Unwrapping:
     """What is the same for every layer of one file."""
 
     name: str
-    ports: Toolset
+    ports: UnwrapDependencies
     limit_bytes: int
 
     def look_at(self, path: Path) -> tuple[FileKind, int, datetime]:
@@ -376,7 +389,7 @@ class _Unwrapping:
 def inspect_file(
     path: Path,
     *,
-    ports: Toolset,
+    ports: UnwrapDependencies,
     limit_bytes: int = MAX_PLAIN_BYTES,
     with_hash_kv: bool = True,
     with_usage: bool | None = False,
