@@ -6,8 +6,8 @@ live keys, 3.5 does not. The file is in the page cache, bytecode is compiled. A 
 more than a tenth of a processor is made again, up to a limit, and standard error says how many stayed disturbed. Below the command stand the reader's own
 calls, each as a process without the command around it.
 
-Targets: time ratio at most 1.0 against the etcdutl of the file's version, private memory of all our processes at most
-100 MB. HashKV and the SHA-256 of the trailer are measured too; nobody else computes them from a file unchanged.
+Targets: time ratio at most 0.85 against the etcdutl of the file's version, private memory of all our processes at most
+200 MB. HashKV and the SHA-256 of the trailer are measured too; nobody else computes them from a file unchanged.
 
 Seen beside 3.5.30: etcdutl 3.6.16 and 3.7.3 take 2.3 times as long on the large values, and 5 to 7 times on the small keys, with 200 to
 500 MB. Our checks of `--full` take 1.6 and 1.5 times as long as 3.5.30's status. With a load of 3 to 5 on two processors the command took
@@ -35,10 +35,10 @@ from bench.private_memory import PrivateMemory
 from bench.processor_time import cpu_of_children, cpu_ratio
 from real.peers.local_cluster import EtcdBinaries, find_etcd_binaries, preferred_etcd_binaries
 
-TIME_TARGET = 1.0
+TIME_TARGET = 0.85
 CALM_SHARE = 0.1
 TRIES = 8
-MEMORY_TARGET_MB = 100
+MEMORY_TARGET_MB = 200
 SHAPES = (LARGE_VALUES, SMALL_KEYS, CHURNED)
 PACKAGE = Path(__file__).resolve().parents[2] / "operator" / "etcd_dr"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import faulthandler
 import json
+import mmap
 import os
 import signal
 import struct
@@ -235,10 +236,11 @@ def answers(path: Path) -> list[object]:
 
 
 POOL = sys.modules[WorkerPool.__module__]  # a function hides its name in the package
-COPIED = [(window, "MOST_REGIONS", 0), (tree, "_BRANCHES_AT_ONCE", 7), (keyspace, "_BYTES_PER_PART", 300_000)]
-COPIED += [(tree, "_MOST_LEAVES_KEPT", 0)]
+COPIED = [(window, "MAX_REGIONS", 0), (tree, "_BRANCHES_AT_ONCE", 7), (keyspace, "_BYTES_PER_PART", 300_000)]
+COPIED += [(tree, "_MOST_LEAVES_KEPT", 0), (window, "_MAX_COPIED_FRACTION", float("inf"))]
 LIMITS = {
     "pages are copied, a few at a time": ("sound", COPIED),
+    "a scattered file is mapped completely": ("sound", [(window, "MAX_REGIONS", 0)]),
     "damage is the same in copies": ("damaged", COPIED),
     "a tree of uneven depth, too": ("uneven", COPIED),
     "without room it is redone": ("sound", [(POOL, "MOST_BYTES_IN_MEMORY", 30_000), (hashes, "_WORTH_SHARING", 0)]),
@@ -265,7 +267,7 @@ def test_small_limits_change_no_answer(
 
 def test_little_stays_mapped_of_a_file_that_was_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (path := tmp_path / "file.db").write_bytes(bytes(32 << 20))
-    monkeypatch.setattr(window, "MOST_REGIONS", 2)
+    monkeypatch.setattr(window, "MAX_REGIONS", 2)
     with opened(path) as source:
         moved = window.Window(source)
         for offset in range(0, source.size, 1 << 16):
@@ -276,3 +278,47 @@ def test_little_stays_mapped_of_a_file_that_was_read(tmp_path: Path, monkeypatch
             moved.move_to(np.arange(8) << 22, np.ones(8, dtype=np.int64))
 
     assert mapped <= 3 * window.REGION_BYTES
+
+
+SCATTERED_OFFSETS = np.arange(16) << 21
+SCATTERED_SIZES = np.full(16, 1 << 17)
+
+
+@pytest.fixture
+def scattered_window(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[window.Window]:
+    """Yield a window on a cached file, after enough copying for the file to count as scattered."""
+    path = tmp_path / "file.db"
+    path.write_bytes(bytes(32 << 20))
+    monkeypatch.setattr(window, "_count_major_faults", lambda: 0)
+    monkeypatch.setattr(window, "_MADV_POPULATE_READ", mmap.MADV_NORMAL)  # Every kernel supports this advice.
+    with opened(path) as source:
+        file_window = window.Window(source)
+        assert file_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is not None
+        yield file_window
+
+
+def test_scattered_pages_are_read_in_place_only_while_cached(
+    scattered_window: window.Window, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert scattered_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is None
+
+    monkeypatch.setattr(window, "_count_major_faults", lambda: 1)
+
+    assert scattered_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is not None
+
+
+def test_scattered_pages_are_copied_if_the_kernel_cannot_map_them_in_advance(
+    scattered_window: window.Window, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(window, "_MADV_POPULATE_READ", -1)
+
+    assert scattered_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is not None
+
+
+def test_truncation_of_a_fully_mapped_file_is_reported(scattered_window: window.Window, tmp_path: Path) -> None:
+    assert scattered_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is None
+
+    os.truncate(tmp_path / "file.db", 16 << 20)
+
+    with pytest.raises(FileUnreadable):
+        scattered_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES)
