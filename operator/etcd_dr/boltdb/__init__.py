@@ -1,23 +1,21 @@
-"""Read etcd's database files without etcd: integrity, status, live keys, HashKV.
+"""Read etcd database files without etcd: integrity, status, live keys and HashKV.
 
-Every proof of this product rests on this package, so its rules are strict:
-- It reads, and writes in one case only: `extend_database` adds changes to a file that its caller made for it, and
-  writes small buckets of it anew. It needs a file (or bytes) and nothing else: no etcd, no network, no configuration.
-- Damaged or hostile bytes end in findings (`examine`) or in `SnapshotDamaged` (everything else), within time linear in
-  the file and bounded memory; never in another exception, a crash or a hang.
-- Every page that is reachable is checked; there is no faster mode that checks less, and no number depends on how many
-  processes computed it.
-- Memory does not depend on the size of the file: little of it is mapped at a time (`window`), and what must be known of
-  each record waits in files without a name (`worker_pool.Spill`), some 16 bytes a record.
-- Large files are shared with one worker process: a fork where this process has a single thread, a fresh interpreter
-  where it has more, because a fork would not survive gRPC's (`worker_pool`).
-- It knows bbolt's pages and etcd's buckets. Whether a finding matters, where a file came from and what is done about it
-  are questions for the workflows.
-- Importing it costs nothing: numpy is loaded by the first call, after the worker was started. Loaded before, it would
-  start threads of its own, and forbid the fork.
+All snapshot verification depends on this package, which guarantees the following:
+
+- It needs only a file or a buffer. It uses no network and no configuration.
+- Only the `extending` module modifies a database, and only a copy that the caller created for that purpose.
+- Damaged or malicious input produces findings in `examine`, and SnapshotDamaged elsewhere. It never causes another
+  exception, a crash or a hang. Run time is linear in the file size.
+- Every reachable page is checked. There is no faster mode with fewer checks, and results do not depend on the number of
+  processes.
+- Private memory is nearly independent of the file size. The file is memory-mapped (see `window`), and about 16 bytes
+  per record are spilled to unnamed files.
+
+Large files are read with the help of one worker process (see `worker_pool`). numpy is imported only after the pool is
+prepared, because it would otherwise start threads that prevent forking. The workflows decide how to act on findings.
 """
 
-# ruff: noqa: PLC0415 - numpy comes with the first call; workers start up while it loads
+# ruff: noqa: PLC0415 - numpy must load after the worker pool is prepared
 
 from __future__ import annotations
 
@@ -26,8 +24,11 @@ import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from etcd_dr.boltdb.contents import open_downgrade
+from etcd_dr.boltdb.findings import Findings
+from etcd_dr.boltdb.peek import FileVersions, find_padded_end, records_backwards
+from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.boltdb.source import TrailerCheck, opened
 from etcd_dr.boltdb.worker_pool import WORTHWHILE_BYTES, worker_pool
 from etcd_dr.domain.cluster import EtcdVersion
@@ -35,14 +36,12 @@ from etcd_dr.domain.database import Examination, HashKv
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 
-if TYPE_CHECKING:
-    from etcd_dr.boltdb.peek import FileVersions
-    from etcd_dr.boltdb.single_pages import ReadAt
-
-
 Source = Path | bytes | bytearray | memoryview
 Stop = Callable[[], object]
-"""Called between pieces of work, many times a second; what it raises ends the work, and the workers with it."""
+"""A callback that is invoked many times per second.
+
+It cancels the operation and its workers by raising an exception.
+"""
 
 
 def examine(
@@ -59,16 +58,19 @@ def examine(
     scratch: Path | None = None,
     stop: Stop | None = None,
 ) -> Examination:
-    """Check every reachable page and record of a database and state its numbers.
+    """Check every reachable page and record of a database, and return its status and findings.
 
-    Damage never raises: it is in the findings. `with_hash_kv` also computes HashKV at the file's own revisions,
-    `before_bump` what `examination.bumped_hash_kv` begins with, `check_trailer` the SHA-256 of all bytes before the
-    trailer (a wrong one is a finding); None: in a small file, where nobody notices the time. `with_usage` counts keys and bytes by
-    prefix, and stays inside this process; None: likewise. Inside records up to revision
-    `values_behind` nothing is looked at: that was done before. Without `status_hash` that number is 0: it takes reading every byte, and
-    proves nothing where there is none to compare it with. `workers` is the number of processes: None chooses by size, 1 stays inside this
-    one. `scratch` is a directory for temporary files, None: the system's; without room there it takes longer. Raises
-    FileUnreadable when the file cannot be opened or read, and what `stop` raises.
+    Damage is reported as findings. Raises FileUnreadable if the file cannot be read. Exceptions from `stop` propagate.
+
+    - `with_hash_kv` computes HashKV at the file's current revision and compact revision.
+    - `with_usage` counts keys and bytes by prefix, in this process only. None enables it for small files.
+    - `before_bump` computes the hash that `examination.bumped_hash_kv` takes as input.
+    - `values_behind` skips the validation of values up to this revision, because they were checked earlier.
+    - `status_hash` computes etcdutl's status hash, which requires reading every byte. If False, the hash is 0.
+    - `check_trailer` verifies the trailing SHA-256 checksum. None enables it for small files.
+    - `workers` is the number of processes, including this one. None selects it by file size.
+    - `scratch` is the directory for temporary files, or None for the system default. If it is full, the check is
+      slower.
     """
     with worker_pool() as pool, opened(source) as source_bytes:
         if check_trailer is None:
@@ -78,7 +80,6 @@ def examine(
         pool.prepare(source_bytes, processes=1 if with_usage else workers, has_threads=check_trailer, scratch=scratch)
         with TrailerCheck(source_bytes, wanted=check_trailer) as trailer_check:
             from etcd_dr.boltdb.examination import WantedResults, examination
-            from etcd_dr.boltdb.single_pages import Findings
 
             findings = Findings()
             wanted = WantedResults(
@@ -113,12 +114,14 @@ def hash_kv(
     scratch: Path | None = None,
     stop: Stop | None = None,
 ) -> HashKv:
-    """Compute what a live member would answer to HashKV at `revision` after a compaction at `compact_revision`.
+    """Compute the HashKV that a member would return at `revision` after a compaction at `compact_revision`.
 
-    None means the file's own. A file answers for every compact revision from its own up to `revision`, so a
-    compaction that raced the snapshot does no harm: ask the member, then ask the file with the member's answer.
-    `workers`, `scratch` and `stop` are as in `examine`. Raises RevisionUnavailable (`context['reason']`: compacted | future
-    | inconclusive), SnapshotDamaged, FileUnreadable.
+    Both revisions default to the file's values. Any compact revision between the file's and `revision` is supported. To
+    tolerate a concurrent compaction, query the member first and pass the compact revision from its response. See
+    `examine` for the other arguments.
+
+    Raises SnapshotDamaged, FileUnreadable or RevisionUnavailable. The `reason` in the context of RevisionUnavailable is
+    `compacted`, `future` or `inconclusive`.
     """
     with worker_pool() as pool, opened(source) as source_bytes:
         pool.prepare(source_bytes, processes=workers, scratch=scratch)
@@ -128,28 +131,26 @@ def hash_kv(
 
 
 def iter_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield key and value of each record of a top-level bucket in order; nothing when there is no such bucket.
+    """Yield the keys and values of a top-level bucket in order. A missing bucket is treated as empty.
 
-    Raises SnapshotDamaged where the structure ends, FileUnreadable when the file cannot be read.
+    Raises SnapshotDamaged at the first damaged page, and FileUnreadable if the file cannot be read.
     """
     return ((key, value) for key, value, _ in placed_records(source, bucket))
 
 
 def placed_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield the same, each with the byte offset of its value in the file."""
+    """Yield (key, value, file offset of the value) for each record of a top-level bucket."""
     with opened(source) as source_bytes:
-        from etcd_dr.boltdb.examination import records_of
+        from etcd_dr.boltdb.queries import records_of
 
         yield from records_of(source_bytes, bucket)
 
 
 def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
-    """Return where a downgrade to less than 3.5 is recorded, and what to write there instead so that it has ended; None: there is none.
+    """Return the (offset, bytes) patch that cancels a downgrade to a version below 3.5, or None if none is pending.
 
-    No etcd 3.5 starts on such a database. Raises as `iter_records`.
+    etcd 3.5 does not start while such a downgrade is recorded. Raises SnapshotDamaged or FileUnreadable.
     """
-    from etcd_dr.boltdb.contents import open_downgrade
-
     for key, value, offset in placed_records(source, b"cluster"):
         target = EtcdVersion.parse(open_downgrade(value) or "") if key == b"downgrade" else None
         if target is not None and target.minor_line < (3, 5):
@@ -160,12 +161,13 @@ def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
 def records_with(
     source: Source, words: Sequence[bytes], *, scratch: Path | None = None, stop: Stop | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
-    """Yield each living key that has one of the words near its beginning, with its record (`domain.database.KeyVersion`).
+    """Yield (key, encoded record) for each live key that contains one of `words` near its start.
 
-    A record is valid until the next one is asked for. `scratch` is as in `examine`. Raises as `iter_records`, and what `stop` raises.
+    Each record is valid until the next iteration. Raises SnapshotDamaged or FileUnreadable. See `examine` for `scratch`
+    and `stop`.
     """
     with opened(source) as source_bytes:
-        from etcd_dr.boltdb.examination import find_records
+        from etcd_dr.boltdb.queries import find_records
 
         yield from find_records(source_bytes, words, scratch=scratch, stop=stop)
 
@@ -173,33 +175,30 @@ def records_with(
 def living_records(
     source: Source, *, scratch: Path | None = None, stop: Stop | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
-    """Yield what `FileVersions.live` does, for whoever goes through all: it begins later, and its memory does not grow.
+    """Yield (key, encoded record) for each live key, newest first.
 
-    A record is valid until the next one is asked for. `scratch` is as in `examine`. Raises as `records_with`.
+    Compared with `FileVersions.live`, this takes longer to yield the first record, but uses bounded memory. Each record
+    is valid until the next iteration. Raises SnapshotDamaged or FileUnreadable. See `examine` for `scratch` and `stop`.
     """
     with worker_pool() as pool, opened(source) as source_bytes:
         pool.prepare(source_bytes, processes=1, scratch=scratch)
-        from etcd_dr.boltdb.examination import living_records_of
+        from etcd_dr.boltdb.queries import living_records_of
 
         yield from living_records_of(source_bytes, pool, stop=stop)
 
 
 def padded_end(path: Path) -> int | None:
-    """Return where the snapshot ends in a file that was filled up behind its trailer; None: nothing was added."""
-    from etcd_dr.boltdb.peek import find_padded_end
-
+    """Return the length of the snapshot without trailing padding, or None if the file is not padded."""
     with path.open("rb") as file:
         return find_padded_end(lambda offset, count: os.pread(file.fileno(), count, offset), path.stat().st_size)
 
 
 def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the records of the bucket `key` (revision, mvccpb.KeyValue), the newest revision first.
+    """Yield (revision key, mvccpb.KeyValue) for each record of the `key` bucket, newest first.
 
-    Only the pages that are come to are read, so the first thousands cost milliseconds in a file of any size. For a file
-    that `examine` found intact. Raises SnapshotDamaged where the structure ends, FileUnreadable.
+    Pages are read on demand, so the first few thousand records take milliseconds regardless of the file size. The file
+    must have passed `examine`. Raises SnapshotDamaged or FileUnreadable.
     """
-    from etcd_dr.boltdb.peek import records_backwards
-
     with _read_by_pages(source) as read_at:
         for key, record in records_backwards(read_at):
             yield key, bytes(record)
@@ -207,28 +206,28 @@ def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:
 
 @contextmanager
 def open_versions(source: Source, *, in_place: bool = True) -> Iterator[FileVersions]:
-    """Lend every version of every key of a file that `examine` found intact. Raises as `newest_records`, also inside.
+    """Open the key history of a file that has passed `examine`.
 
-    `in_place`: pages that were read stay mapped. Otherwise they are copied, and a record that is kept keeps its page.
+    With `in_place`, pages stay mapped after they are read. Otherwise they are copied, and each record keeps its page in
+    memory. Raises SnapshotDamaged or FileUnreadable, including from within the `with` block.
     """
-    from etcd_dr.boltdb.peek import FileVersions
-
     with _read_by_pages(source, in_place=in_place) as read_at:
         yield FileVersions(read_at)
 
 
 @contextmanager
 def _read_by_pages(source: Source, *, in_place: bool = True) -> Iterator[ReadAt]:
-    from etcd_dr.boltdb.single_pages import PeekFailed
-
     with opened(source) as source_bytes:
         view = source_bytes.view[: source_bytes.data_size]
 
-        def copied(offset: int, count: int) -> bytes:
+        def read_in_place(offset: int, count: int) -> memoryview:
+            return view[offset : offset + count]
+
+        def read_copy(offset: int, count: int) -> bytes:
             return source_bytes.read([offset], [max(0, min(count, len(view) - offset))])[0]
 
         try:
-            yield (lambda offset, count: view[offset : offset + count]) if in_place else copied
+            yield read_in_place if in_place else read_copy
         except PeekFailed as error:
             raise SnapshotDamaged(
                 f"the database is damaged: {error}",

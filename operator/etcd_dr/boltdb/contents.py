@@ -1,9 +1,8 @@
-"""What etcd keeps beside the keys: members, alarms, versions, raft position, leases, users.
+"""Parse etcd's metadata buckets: members, alarms, versions, Raft state, leases and users.
 
-- The small buckets are etcd's schema (server/storage/schema); a bucket or key that is not known here is left alone,
-  because a newer etcd may have written it.
-- What is known must parse; what does not is an error that names bucket and key.
-- The number of members and alarms kept is bounded, whatever a hostile file holds.
+The formats are defined in etcd's server/storage/schema. Unknown buckets and keys are ignored, because a newer etcd may
+have written them. A known record that fails to parse is reported as an error. The lists of members and alarms are
+bounded, even for a malicious file.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from typing import Any, TypeVar
 
-from etcd_dr.boltdb.single_pages import Findings, shown
+from etcd_dr.boltdb.findings import Findings, shown
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import NEVER_COMPACTED
 from etcd_dr.domain.protobuf import Malformed, message_of, signed
@@ -28,12 +27,12 @@ _ALARM_KINDS = {1: "NOSPACE", 2: "CORRUPT"}
 
 
 class _Unfit(ValueError):
-    """A value that is not what its place calls for."""
+    """Raised when a metadata record has an invalid key or value."""
 
 
 @dataclass(slots=True)
 class Contents:
-    """Filled record by record with `take`."""
+    """The metadata of a database, accumulated through `add_record`."""
 
     findings: Findings
     members: list[Member] = field(default_factory=list)
@@ -52,32 +51,34 @@ class Contents:
 
     @property
     def facts(self) -> dict[str, Any]:
-        """What `DatabaseStatus` says in the same words."""
-        said = {each.name: getattr(self, each.name) for each in fields(self) if each.name != "findings"}
-        return {name: tuple(value) if isinstance(value, list) else value for name, value in said.items()}
+        """The metadata as keyword arguments for `DatabaseStatus`, which uses the same field names."""
+        values = {
+            attribute.name: getattr(self, attribute.name) for attribute in fields(self) if attribute.name != "findings"
+        }
+        return {name: tuple(value) if isinstance(value, list) else value for name, value in values.items()}
 
     @property
     def compact_revision(self) -> int:
-        """The larger of the two; -1 when the keyspace was never compacted."""
+        """The later of the scheduled and finished compact revisions, or -1 if there has been no compaction."""
         known = (self.scheduled_compact_revision, self.finished_compact_revision)
         return max((revision for revision in known if revision is not None), default=NEVER_COMPACTED)
 
     def take(self, bucket: bytes, key: bytes, value: memoryview) -> None:
-        """Understand one record, or note what is wrong with it."""
+        """Parse one record, and report a finding if it is malformed."""
         try:
             if bucket in _READERS:
                 _READERS[bucket](self, key, bytes(value[: _MAX_JSON_BYTES + 1]))
             elif (bucket, key) in _SINGLE:
-                name, parsed = _SINGLE[bucket, key]
-                found = parsed(bytes(value[: _MAX_JSON_BYTES + 1]))
+                name, parse = _SINGLE[bucket, key]
+                parsed_value = parse(bytes(value[: _MAX_JSON_BYTES + 1]))
                 if name:
-                    setattr(self, name, found)
+                    setattr(self, name, parsed_value)
         except (_Unfit, Malformed) as error:
             self.findings.error("record.malformed", f"bucket {bucket.decode()}, {shown(key)}", str(error))
 
 
 def _read_member(key: bytes, value: bytes) -> Member:
-    """Return an entry of the bucket `members`. Raises ValueError."""
+    """Parse a record of the `members` bucket. Raises ValueError if it is invalid."""
     member_id = _hex_id(key)
     document = _json_object(value)
     if document.get("id") != member_id:
@@ -92,7 +93,7 @@ def _read_member(key: bytes, value: bytes) -> Member:
 
 
 def _read_raft_members(value: bytes) -> RaftMembers:
-    """Return the record `confState` of the bucket `meta`. Raises ValueError."""
+    """Parse the `confState` record of the `meta` bucket. Raises ValueError if it is invalid."""
     document = _json_object(value)
     return RaftMembers(_ids(document.get("voters")), _ids(document.get("learners")))
 
@@ -143,8 +144,8 @@ def _text(value: object) -> str:
 
 
 def _ids(value: object) -> frozenset[int]:
-    """Return a list of member ids; of what is none, nothing."""
-    return frozenset(each for each in value if isinstance(each, int)) if isinstance(value, list) else frozenset()
+    """Return the integers in a JSON list, or an empty set if the value is not a list."""
+    return frozenset(item for item in value if isinstance(item, int)) if isinstance(value, list) else frozenset()
 
 
 def _texts(value: object) -> tuple[str, ...]:
@@ -168,7 +169,7 @@ def _revision(value: bytes) -> int:
 
 
 def _read_version(value: bytes) -> str:
-    """Return a stored version, as `3.5.0`. Raises ValueError."""
+    """Parse a version such as `3.5.0`. Raises ValueError if it is invalid."""
     text = value.decode("ascii", errors="replace")
     if not _VERSION.fullmatch(text):
         raise _Unfit(f"invalid version {shown(value)}")
@@ -176,15 +177,20 @@ def _read_version(value: bytes) -> str:
 
 
 def open_downgrade(value: bytes) -> str | None:
-    """Return the target of a downgrade that was enabled and not ended, as `3.5.0`, from `cluster/downgrade`. Raises ValueError."""
+    """Return the target version in a `cluster/downgrade` record, or None if no downgrade is in progress.
+
+    Raises ValueError if the record is invalid.
+    """
     document = _json_object(value)
-    return _text(document.get("target-version", "")) or None if document.get("enabled") is True else None
+    if document.get("enabled") is not True:
+        return None
+    return _text(document.get("target-version", "")) or None
 
 
-def _append(listed: list[T], item: T) -> None:
-    if len(listed) >= _MAX_LISTED:
+def _append(items: list[T], item: T) -> None:
+    if len(items) >= _MAX_LISTED:
         raise _Unfit(f"the bucket has more than {_MAX_LISTED} entries")
-    listed.append(item)
+    items.append(item)
 
 
 _READERS: dict[bytes, Callable[[Contents, bytes, bytes], object]] = {
@@ -195,7 +201,7 @@ _READERS: dict[bytes, Callable[[Contents, bytes, bytes], object]] = {
     b"authUsers": lambda _, __, value: message_of(value),
     b"lease": _lease,
 }
-"""Of buckets with a record for each thing."""
+"""Handlers for the buckets that hold one record per item."""
 _SINGLE: dict[tuple[bytes, bytes], tuple[str, Callable[[bytes], object]]] = {
     (b"auth", b"authEnabled"): ("auth_enabled", _flag),
     (b"cluster", b"clusterVersion"): ("cluster_version", _read_version),
@@ -207,4 +213,4 @@ _SINGLE: dict[tuple[bytes, bytes], tuple[str, Callable[[bytes], object]]] = {
     (b"meta", b"storageVersion"): ("storage_version", _read_version),
     (b"meta", b"confState"): ("raft", _read_raft_members),
 }
-"""Where the value of a single record is kept, empty: it only has to parse; and how it is parsed."""
+"""Maps (bucket, key) to an attribute name and a parser. If the name is empty, the value is only validated."""

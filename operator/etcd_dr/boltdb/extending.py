@@ -1,17 +1,14 @@
-"""Put changes behind a database: the one module here that writes, and only to a file that its caller has made for it.
+"""Append records to a copy of a database that the caller created for this purpose.
 
-1. New records sort behind all old ones, because revisions only grow. So they are written as new leaves at the end of
-   the file, many at a time: a row by itself would take most of the time in which a million changes are put behind a
-   database.
-2. Of the old tree nothing is touched but its right edge: the last branch of each level is written anew, with the new
-   pages below it.
-3. The bucket `lease` and the page that names all buckets are small, and are written anew.
-4. Both metas then lead to the new pages (bbolt meta.go, Write). Without a freelist bbolt finds by itself which pages
-   are free.
+1. New records sort after all existing records, so they become new leaves at the end of the file. They are encoded in
+   batches, because per-record encoding would dominate the run time.
+2. The last branch on each level of the tree is rewritten to include the new pages. With a `CompactionPlan`, the last
+   existing leaves are also rewritten.
+3. The root bucket and any replaced buckets, such as `lease`, are rewritten.
+4. Both meta pages are updated (bbolt meta.go, Write). No freelist is stored, so bbolt rebuilds it.
 
-Where old records are superseded by new ones, and may be left out (`records.left_out`), the last of the old leaves are
-written anew, too. Pages are filled to nine tenths, as bbolt fills what only grows. The file is sound when
-`extend_database` returns, and useless when it was interrupted.
+Pages are filled to 90%, as bbolt does for append-only buckets. If `extend_database` is interrupted, the file is
+unusable.
 """
 
 from __future__ import annotations
@@ -27,7 +24,9 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from etcd_dr.boltdb.keyspace import TOMBSTONE_KEY
+from etcd_dr.boltdb.arrays import Ints
+from etcd_dr.boltdb.findings import Findings
+from etcd_dr.boltdb.keys import TOMBSTONE_KEY
 from etcd_dr.boltdb.peek import leaves_below
 from etcd_dr.boltdb.records import LeftOut, NewRecords, Rows
 from etcd_dr.boltdb.single_pages import (
@@ -43,7 +42,6 @@ from etcd_dr.boltdb.single_pages import (
     NO_FREELIST,
     PAGE_HEADER,
     VERSION,
-    Findings,
     Meta,
     Page,
     PageReader,
@@ -51,7 +49,7 @@ from etcd_dr.boltdb.single_pages import (
     fnv1a,
     read_meta,
 )
-from etcd_dr.boltdb.tree import BRANCH_ELEMENTS, PAGE_HEADERS, Ints
+from etcd_dr.boltdb.tree import BRANCH_ELEMENTS, PAGE_HEADERS
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 
@@ -60,7 +58,7 @@ _META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, ro
 _FILL = 0.9
 _WRITTEN_AT_ONCE = 4 << 20
 _Child = tuple[bytes, int]
-"""The first key below a page, and the page's number."""
+"""The first key of a subtree and the ID of its root page."""
 _Row = tuple[int, bytes, bytes]
 """An element of a leaf: its flags, key and value."""
 _ROWS_AT_ONCE = 1 << 13
@@ -68,7 +66,10 @@ _ROWS_AT_ONCE = 1 << 13
 
 @dataclass(frozen=True, slots=True)
 class _NewLeaves:
-    """Many leaves behind one another: the rows that they have, where each begins among these, and how many pages each takes."""
+    """A batch of consecutive leaves that have been allocated but not yet written.
+
+    `part` selects the rows, and `boundaries` divides them into leaves. `pages` holds the page count of each leaf.
+    """
 
     rows: Rows
     part: Ints | slice
@@ -81,56 +82,55 @@ class _NewLeaves:
         return self.begin + np.cumsum(self.pages) - self.pages
 
 
-def _page_borders(filled: list[int], room: int) -> list[int]:
-    """Return where pages begin and end, of rows that fill so many bytes each with all before it."""
-    borders = [0]
-    before = 0
-    while borders[-1] < len(filled):
-        last = bisect_right(filled, before + room, lo=borders[-1])
-        borders.append(min(max(last, borders[-1] + 1), borders[-1] + _MOST_ELEMENTS))
-        before = filled[borders[-1] - 1]
-    return borders
+def _page_borders(cumulative_sizes: list[int], capacity: int) -> list[int]:
+    """Return the row indexes of the page boundaries, given the cumulative row sizes in bytes."""
+    boundaries = [0]
+    preceding_bytes = 0
+    while boundaries[-1] < len(cumulative_sizes):
+        last = bisect_right(cumulative_sizes, preceding_bytes + capacity, lo=boundaries[-1])
+        boundaries.append(min(max(last, boundaries[-1] + 1), boundaries[-1] + _MOST_ELEMENTS))
+        preceding_bytes = cumulative_sizes[boundaries[-1] - 1]
+    return boundaries
 
 
 def _image_of(leaves: _NewLeaves, *, page_size: int) -> memoryview:
-    """Return the bytes of many leaves that lie behind one another."""
-    borders = np.array(leaves.borders)
+    boundaries = np.array(leaves.borders)
     rows = leaves.rows.take(leaves.part).take(slice(leaves.borders[-1]))
-    count = np.diff(borders)
+    count = np.diff(boundaries)
     headers = np.zeros(len(leaves.pages), dtype=PAGE_HEADERS)
     headers["id"] = leaves.numbers
     headers["flags"] = LEAF_FLAG
     headers["count"] = count
     headers["overflow"] = leaves.pages - 1
     page = (leaves.numbers - leaves.begin) * page_size
-    # Behind the header of a page come its elements, then places and values in turn.
-    behind_table = np.repeat(page + PAGE_HEADER.size + LEAF_ELEMENT.size * count, count)
-    before = np.cumsum(rows.size) - rows.size
-    place = behind_table + before - np.repeat(before[borders[:-1]], count)
-    element = behind_table - LEAF_ELEMENT.size * (np.repeat(borders[1:], count) - np.arange(len(rows)))
+    # A page consists of a header, the element table, and alternating keys and values.
+    table_end = np.repeat(page + PAGE_HEADER.size + LEAF_ELEMENT.size * count, count)
+    preceding_bytes = np.cumsum(rows.size) - rows.size
+    key_offset = table_end + preceding_bytes - np.repeat(preceding_bytes[boundaries[:-1]], count)
+    element = table_end - LEAF_ELEMENT.size * (np.repeat(boundaries[1:], count) - np.arange(len(rows)))
     elements = np.zeros((len(rows), 4), dtype="<u4")
-    elements[:, 1] = place - element
+    elements[:, 1] = key_offset - element
     elements[:, 2] = rows.key_size
     elements[:, 3] = rows.end - rows.value
     image = bytearray(int(leaves.pages.sum()) * page_size)
-    _put(image, place, rows.places())  # that of a put is a byte shorter: what follows covers the last one
+    _put(image, key_offset, rows.places())  # The key of a put is one byte shorter, so its padding is overwritten below.
     _put(image, element, elements.view("V16").reshape(-1))
     _put(image, page, headers)
     target = memoryview(image)
     view = rows.image.view
-    begins = (place + rows.key_size).tolist()
+    value_offsets = (key_offset + rows.key_size).tolist()
     starts = rows.value.tolist()
     ends = rows.end.tolist()
-    for at, start, end in zip(begins, starts, ends, strict=True):
-        target[at : at + end - start] = view[start:end]
+    for offset, start, end in zip(value_offsets, starts, ends, strict=True):
+        target[offset : offset + end - start] = view[start:end]
     return target
 
 
-def _put(image: bytearray, places: Ints, items: NDArray[np.void]) -> None:
-    """Put items of one size into an image, at any places."""
+def _put(image: bytearray, offsets: Ints, items: NDArray[np.void]) -> None:
+    """Write fixed-size items to arbitrary offsets in `image`."""
     size = items.dtype.itemsize
-    everywhere = np.ndarray((len(image) - size + 1,), dtype=f"V{size}", buffer=image, strides=(1,))
-    everywhere[places] = items.view(f"V{size}")
+    sliding_view = np.ndarray((len(image) - size + 1,), dtype=f"V{size}", buffer=image, strides=(1,))
+    sliding_view[offsets] = items.view(f"V{size}")
 
 
 def extend_database(
@@ -142,11 +142,12 @@ def extend_database(
     laid_out: Callable[[], object] = lambda: None,
     stop: Callable[[], object] = lambda: None,
 ) -> int:
-    """Put records behind all that are in the bucket `key` of an intact database without a trailer, and return its size in bytes.
+    """Append records to the `key` bucket, and return the new database size in bytes.
 
-    `buckets` are small ones that are written anew, with all that they hold. `laid_out` is called when nothing is left to be written but
-    pages behind the old end: whoever hashes the file can begin. Raises SnapshotDamaged where the file is no etcd
-    database, and what `stop` and the system raise.
+    The database must be intact and have no trailer. `buckets` replaces the complete contents of small buckets.
+    `on_layout_done` is called when the original part of the file is final, so that the caller can start hashing it.
+
+    Raises SnapshotDamaged if the file is not an etcd database. OSError and exceptions from `stop` propagate.
     """
     with path.open("r+b") as file:
         try:
@@ -164,16 +165,16 @@ def extend_database(
 
 
 def cut_behind_pages(path: Path) -> None:
-    """Cut off what is behind the pages: the SHA-256 of a snapshot, and the room that etcd holds ready in a data directory's file."""
+    """Truncate the file after its last page, removing the snapshot checksum or the space that etcd preallocated."""
     with path.open("rb") as file:
         size = path.stat().st_size
         meta = read_meta(memoryview(file.read(HEAD_BYTES)), data_size=size, findings=Findings())
-    if meta is not None:  # else whoever reads it says what is wrong
+    if meta is not None:  # Otherwise, the next reader reports the damage.
         os.truncate(path, min(size, meta.high_water * meta.page_size))
 
 
 class _Extension:
-    """One database that grows. Pages are written in order, from the old end on."""
+    """Appends pages to a database, allocating them sequentially from its high-water mark."""
 
     def __init__(self, descriptor: int, size: int, stop: Callable[[], object]) -> None:
         self._descriptor = descriptor
@@ -220,54 +221,58 @@ class _Extension:
     def _bucket(name: bytes, root: int) -> _Row:
         return BUCKET_FLAG, name, IN_BUCKET.pack(root, 0)
 
-    def _grown(self, entry: bytes, records: NewRecords, left_out: LeftOut | None) -> int:
-        """Return the new root of a bucket to which the records were added on the right."""
+    def _grown(self, entry: bytes, records: NewRecords, compaction: LeftOut | None) -> int:
+        """Append the records to a bucket, and return its new root page ID."""
         if len(entry) < IN_BUCKET.size:
             raise PeekFailed("a bucket header is too short")
         root: int = IN_BUCKET.unpack_from(entry)[0]
-        if left_out is not None:
-            added = [*self._new_leaves(left_out.old), *self._new_leaves(records.rows, left_out.new)]
+        if compaction is not None:
+            added = [*self._new_leaves(compaction.old), *self._new_leaves(records.rows, compaction.new)]
         else:
-            # A bucket without a root is so small that it lies in its entry.
+            # A bucket without a root page is stored inline in its entry.
             inline = () if root else Page(entry[IN_BUCKET.size :]).elements()
-            added = [*self._leaves((0, each.key, each.value) for each in inline), *self._new_leaves(records.rows)]
+            added = [
+                *self._leaves((0, element.key, element.value) for element in inline),
+                *self._new_leaves(records.rows),
+            ]
         if not root:
             return self._root_above(added)
-        edge = self._right_edge(root, None if left_out is None else left_out.cut)
+        edge = self._right_edge(root, None if compaction is None else compaction.cut)
         if not added:
             return root
-        if not edge:  # a single leaf
+        if not edge:  # The root is a single leaf.
             leaf = self._pages.page(root)
-            kept = [(leaf.element(0).key, root)] if leaf.count and left_out is None else []
-            return self._root_above([*kept, *added])
-        # The last child of a level is the branch below it on the edge, unless that was cut off wholly.
-        leads_on = [bool(children) for children in edge]
+            existing = [(leaf.element(0).key, root)] if leaf.count and compaction is None else []
+            return self._root_above([*existing, *added])
+        # On each level, the last child is the next branch on the edge, unless the cut removed all children.
+        has_edge_child = [bool(children) for children in edge]
         for depth in range(len(edge) - 1, -1, -1):
             children = [*edge[depth], *added]
             if len(children) == 1:
-                children = [*self._left_of(edge, leads_on, depth), *children]
+                children = [*self._left_of(edge, has_edge_child, depth), *children]
             added = list(self._branches(children)) if len(children) > 1 else children
-            if depth and leads_on[depth - 1]:
-                edge[depth - 1].pop()  # the first of the new branches takes the place of the old one
+            if depth and has_edge_child[depth - 1]:
+                edge[depth - 1].pop()  # The first new branch replaces the old branch.
         return self._root_above(added)
 
-    def _left_of(self, edge: list[list[_Child]], leads_on: list[bool], depth: int) -> list[_Child]:
-        """Take the branch to the left of the edge's out of the tree, and return its children; nothing where there is none."""
+    def _left_of(self, edge: list[list[_Child]], has_edge_child: list[bool], depth: int) -> list[_Child]:
+        """Detach the branch to the left of the edge, and return its children, or an empty list if there is none."""
         if not depth:
             return []
         above = edge[depth - 1]
-        number = 1 + leads_on[depth - 1]
+        number = 1 + has_edge_child[depth - 1]
         if len(above) < number:
-            above[:0] = self._left_of(edge, leads_on, depth - 1)
+            above[:0] = self._left_of(edge, has_edge_child, depth - 1)
         if len(above) < number:
             return []
         _, page = above.pop(-number)
         return [(element.key, element.child) for element in self._pages.page(page).elements()]
 
     def _right_edge(self, root: int, cut: bytes | None) -> list[list[_Child]]:
-        """Return the children of the last branch of each level, from the root down; nothing where the root is a leaf.
+        """Return the children of the last branch on each level, from the root down.
 
-        `cut`: as if the tree ended before this key, with which a leaf begins.
+        The result is empty if the root is a leaf. If `cut` is given, it must be the separator of a leaf, and the tree
+        is treated as ending before that leaf.
         """
         edge: list[list[_Child]] = []
         page = self._pages.page(root)
@@ -280,52 +285,54 @@ class _Extension:
         return edge
 
     def _root_above(self, children: Iterable[_Child]) -> int:
-        """Return the one page above some pages, with as many levels between as it takes."""
+        """Write branch levels above the children until one page remains, and return its ID."""
         level = list(children)
         while len(level) > 1:
             level = list(self._branches(level))
         return level[0][1] if level else self._write_page(LEAF_FLAG, 0, b"", b"")
 
-    def _new_leaves(self, rows: Rows, kept: Ints | None = None) -> Iterator[_Child]:
-        """Give records places on leaves, all or those of these numbers, and yield these leaves; they are written last."""
-        room = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
-        at = 0
-        count = len(rows) if kept is None else len(kept)
-        while at < count:
+    def _new_leaves(self, rows: Rows, indexes: Ints | None = None) -> Iterator[_Child]:
+        """Allocate and yield leaves for the rows, optionally restricted to `indexes`. The leaves are written later."""
+        capacity = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
+        start = 0
+        count = len(rows) if indexes is None else len(indexes)
+        while start < count:
             self._stop()
-            part: Ints | slice = slice(at, at + _ROWS_AT_ONCE)
-            part = part if kept is None else kept[part]
-            taken = rows.take(part)
-            borders = _page_borders(np.cumsum(taken.size + LEAF_ELEMENT.size).tolist(), room)
-            if at + len(taken) < count and len(borders) > 2:
-                borders.pop()  # what follows may fit on the last page, too
-            first = np.array(borders[:-1])
-            last = np.array(borders[1:])
-            filled = np.concatenate([[0], np.cumsum(taken.size)])
-            size = PAGE_HEADER.size + LEAF_ELEMENT.size * (last - first) + filled[last] - filled[first]
-            batch = _NewLeaves(rows, part, borders, -(-size // self._meta.page_size), self._next_page)
+            part: Ints | slice = slice(start, start + _ROWS_AT_ONCE)
+            part = part if indexes is None else indexes[part]
+            batch_rows = rows.take(part)
+            boundaries = _page_borders(np.cumsum(batch_rows.size + LEAF_ELEMENT.size).tolist(), capacity)
+            if start + len(batch_rows) < count and len(boundaries) > 2:
+                boundaries.pop()  # Rows from the next batch may also fit on the last page.
+            first = np.array(boundaries[:-1])
+            last = np.array(boundaries[1:])
+            cumulative_sizes = np.concatenate([[0], np.cumsum(batch_rows.size)])
+            size = (
+                PAGE_HEADER.size + LEAF_ELEMENT.size * (last - first) + cumulative_sizes[last] - cumulative_sizes[first]
+            )
+            batch = _NewLeaves(rows, part, boundaries, -(-size // self._meta.page_size), self._next_page)
             self._later.append(batch)
             self._flush()
             self._next_page += int(batch.pages.sum())
             self._waits_at = self._next_page * self._meta.page_size
-            firsts = taken.take(first)
-            places = firsts.places().tobytes()
+            firsts = batch_rows.take(first)
+            encoded_keys = firsts.places().tobytes()
             sizes = firsts.key_size.tolist()
             width = TOMBSTONE_KEY
             for row, (key_size, number) in enumerate(zip(sizes, batch.numbers.tolist(), strict=True)):
-                yield places[width * row : width * row + key_size], number
-            at += borders[-1]
+                yield encoded_keys[width * row : width * row + key_size], number
+            start += boundaries[-1]
 
     def _leaves(self, rows: Iterator[_Row]) -> Iterator[_Child]:
-        """Write rows as leaves, and yield these."""
-        room = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
+        """Write the rows to leaves, and yield the first key and page ID of each leaf."""
+        capacity = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
         table: list[tuple[int, int, int]] = []
         data: list[bytes] = []
         used = 0
         first = b""
         for flags, key, value in rows:
             size = LEAF_ELEMENT.size + len(key) + len(value)
-            if table and (used + size > room or len(table) == _MOST_ELEMENTS):
+            if table and (used + size > capacity or len(table) == _MOST_ELEMENTS):
                 yield first, self._write_leaf(table, data)
                 table = []
                 data = []
@@ -348,22 +355,22 @@ class _Extension:
         return self._write_page(LEAF_FLAG, len(table), b"".join(elements), b"".join(data))
 
     def _branches(self, children: list[_Child]) -> Iterator[_Child]:
-        """Write branches above some pages, and yield these; each has two children at least.
+        """Write and yield parent branches for the children, with at least two children per branch.
 
-        etcd ends as soon as it deletes something below a branch with a single one (bbolt node.go, rebalance).
+        etcd panics when it deletes a key under a branch with a single child (bbolt node.go, rebalance).
         """
-        room = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
-        begin = 0
+        capacity = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
+        start = 0
         used = 0
         for number, (key, _) in enumerate(children):
             size = BRANCH_ELEMENTS.itemsize + len(key)
-            is_last = number == len(children) - 1  # it comes with those before it: a tenth of the page is left
-            if number - begin >= 2 and used + size > room and not is_last:
-                yield children[begin][0], self._write_branch(children[begin:number])
-                begin = number
+            is_last = number == len(children) - 1  # The last child fits in the page's unused 10%.
+            if number - start >= 2 and used + size > capacity and not is_last:
+                yield children[start][0], self._write_branch(children[start:number])
+                start = number
                 used = 0
             used += size
-        yield children[begin][0], self._write_branch(children[begin:])
+        yield children[start][0], self._write_branch(children[start:])
 
     def _write_branch(self, children: list[_Child]) -> int:
         keys = [key for key, _ in children]
@@ -375,7 +382,7 @@ class _Extension:
         return self._write_page(BRANCH_FLAG, len(keys), elements.tobytes(), b"".join(keys))
 
     def _write_page(self, flags: int, count: int, table: bytes, data: bytes) -> int:
-        """Write one page, with overflow where it takes that, and return its number."""
+        """Write a page and any overflow pages that it needs, and return its ID."""
         size = self._meta.page_size
         number = self._next_page
         pages = -(-(PAGE_HEADER.size + len(table) + len(data)) // size)
@@ -387,9 +394,9 @@ class _Extension:
         return number
 
     def _flush(self) -> None:
-        waiting = self._waiting
+        buffer = self._waiting
         self._waiting = bytearray()
-        self._write(memoryview(waiting))
+        self._write(memoryview(buffer))
 
     def _write(self, image: memoryview) -> None:
         while image:

@@ -1,16 +1,14 @@
-"""What can be read from a few pages: a database's last revision, applied index, term and members, where a snapshot
-ends, and every version of every key, the newest first.
+"""Read metadata and recent key history from a database without scanning the complete file.
 
-- `peek` is for a stopped member on a far node: `read_at(offset, count)` may be a network call, so pages are read one by
-  one along the right-hand edge of the tree, and nothing else is. What is found is what the file says on those pages; it
-  proves nothing of the others (`examination` does).
-- etcd numbers its writes, and its records lie in that order: what changed last is on the last pages, and comes without
-  the others being read (`FileVersions`).
-- After a compaction each key has one record up to the compact revision, and all of them behind it. While one is under
-  way older ones are still there.
-- A key that is alive is known by the hash that Python gives its bytes, so that millions of keys need no memory of their
-  own: of a million keys two have the same in one of 40 million runs.
-- In a damaged file pages may lead in circles: `examine` comes first.
+`peek` is designed for a stopped member on a remote node, where each `read_at(offset, count)` may be a network call. It
+reads only the metadata and the right edge of the tree, and does not validate other pages.
+
+Records are stored in revision order, so `FileVersions` finds recent changes in the last pages. After a compaction, each
+key has at most one record up to the compact revision. While a compaction is in progress, older records may remain. Run
+`examine` first, because the pages of a damaged file may form cycles.
+
+To save memory, visited keys are tracked by their Python hash. With a million keys, a collision occurs once in 40
+million runs.
 """
 
 from __future__ import annotations
@@ -22,6 +20,7 @@ from dataclasses import replace
 from itertools import islice
 
 from etcd_dr.boltdb.contents import Contents
+from etcd_dr.boltdb.findings import Findings
 from etcd_dr.boltdb.single_pages import (
     HEAD_BYTES,
     IN_BUCKET,
@@ -29,7 +28,6 @@ from etcd_dr.boltdb.single_pages import (
     MAX_DEPTH,
     PAGE_HEADER,
     Element,
-    Findings,
     Meta,
     Page,
     PageReader,
@@ -49,18 +47,18 @@ _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' fo
 
 
 class NothingWritten(PeekFailed):
-    """It is a sound database without a record: etcd made the file, and ended before all its buckets were there."""
+    """Raised for a valid but empty database, which etcd leaves if it exits before creating all its buckets."""
 
 
 def peek(read_at: ReadAt, *, is_in_use: bool = False) -> DatabasePeek:
-    """Return what a few pages say. Raises PeekFailed for damage on the way, and whatever `read_at` raises.
+    """Read the revision, Raft state and membership of a database. Raises PeekFailed if a page is damaged.
 
-    A file that etcd has open (`is_in_use`) must be at the same transaction before and after: bbolt writes no page again
-    that the newest meta leads to, so that all pages were of one moment then.
+    If etcd has the file open (`is_in_use`), the transaction ID must not change during the read. This guarantees a
+    consistent result, because bbolt never overwrites pages that are reachable from the newest meta page.
     """
     pages, buckets = open_buckets(read_at)
     contents = _contents(pages, buckets)
-    found = replace(
+    result = replace(
         _peeked(contents),
         # A store without any record is at revision 1 (mvcc/kvstore.go, NewStore).
         revision=max(1, contents.compact_revision, revision_of(_last_key(pages, buckets[b"key"]))),
@@ -69,23 +67,30 @@ def peek(read_at: ReadAt, *, is_in_use: bool = False) -> DatabasePeek:
     )
     if is_in_use and _newest_txid(read_at) != pages.txid:
         raise PeekFailed("the database was modified while it was being read")
-    return found
+    return result
 
 
 def peek_records(read_at: ReadAt) -> tuple[DatabasePeek, bool]:
-    """Return what the small buckets say, without revision and applied index, which change all the time; and whether nothing was
-    written meanwhile. Raises as `peek`."""
+    """Return the membership and version metadata, and whether the file was unchanged during the read.
+
+    The revision and the applied index are omitted, because they change constantly. Raises PeekFailed if a page is
+    damaged.
+    """
     pages, buckets = open_buckets(read_at)
-    seen = _peeked(_contents(pages, buckets))
-    return seen, _newest_txid(read_at) == pages.txid
+    result = _peeked(_contents(pages, buckets))
+    return result, _newest_txid(read_at) == pages.txid
 
 
 def _contents(pages: PageReader, buckets: Mapping[bytes, bytes]) -> Contents:
-    """Return what the small buckets say. What cannot be parsed counts as none: a page was read in motion, or a newer etcd writes
-    something else."""
+    """Read the metadata buckets.
+
+    Unparsable records are ignored, because they may result from a concurrent write or a newer etcd version.
+    """
     contents = Contents(Findings())
     for name in (b"meta", b"members", b"members_removed", b"cluster"):
-        for element in _records_in(pages, buckets[name]) if name in buckets else ():
+        if name not in buckets:
+            continue
+        for element in _records_in(pages, buckets[name]):
             contents.take(name, element.key, memoryview(element.value))
     return contents
 
@@ -104,7 +109,6 @@ def _peeked(contents: Contents) -> DatabasePeek:
 
 
 def _newest_txid(read_at: ReadAt) -> int:
-    """Return the transaction that the file is at."""
     return _newest_meta(read_at).txid
 
 
@@ -119,7 +123,7 @@ def _newest_meta(read_at: ReadAt) -> Meta:
 
 
 def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
-    """Return the pages of a file, and the entry of each top-level bucket."""
+    """Return a page reader and the raw entry of each top-level bucket."""
     meta = _newest_meta(read_at)
     pages = PageReader(read_at, meta)
     buckets = {element.key: element.value for element in leaves_below(pages, meta.root) if element.is_bucket}
@@ -131,29 +135,30 @@ def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
 
 
 def find_padded_end(read_at: ReadAt, size_bytes: int) -> int | None:
-    """Return where a snapshot ends in a file that goes on behind it; None: nothing was added.
+    """Return the length of a snapshot without trailing padding, or None if no padding is recognized.
 
-    A database without a trailer ends with its last page. What follows is a filling (a tape's, an editor's, of erased flash), or anything at all where the trailer is right.
-
-    etcd writes the pages up to the high-water mark, and 32 bytes. The database of a data directory is often longer than
-    its pages, too, but has zeros from there on.
+    Padding is filler added by a tape, an editor or erased flash memory, or any data after a valid trailer. A snapshot
+    consists of the pages up to the high-water mark and a 32-byte trailer. A database from a data directory has no
+    trailer, and often has zero-filled pages after the high-water mark.
     """
     head = read_at(0, HEAD_BYTES)
     meta = read_meta(memoryview(head), data_size=len(head), findings=Findings())
     if meta is None:
         return None
-    pages = meta.high_water * meta.page_size
-    end = pages + TRAILER_BYTES
-    if size_bytes <= end or not (trailer := bytes(read_at(pages, TRAILER_BYTES))).strip(_FILLERS):
-        # A database without one is whole pages, unless something was added to it.
-        is_filled = size_bytes > pages and size_bytes % meta.page_size and size_bytes % TRAILER_MODULUS != TRAILER_BYTES
-        return pages if is_filled and not any(map(_is_content, _chunks(read_at, pages, size_bytes))) else None
+    pages_end = meta.high_water * meta.page_size
+    end = pages_end + TRAILER_BYTES
+    if size_bytes <= end or not (trailer := bytes(read_at(pages_end, TRAILER_BYTES))).strip(_FILLERS):
+        # Without a trailer, the size of an unpadded database is a multiple of the page size.
+        is_padded = (
+            size_bytes > pages_end and size_bytes % meta.page_size and size_bytes % TRAILER_MODULUS != TRAILER_BYTES
+        )
+        return pages_end if is_padded and not any(map(_is_content, _chunks(read_at, pages_end, size_bytes))) else None
     if read_at(end + PAGE_HEADER.size, 4) == struct.pack("<I", MAGIC):
-        return None  # two snapshots in one file: nobody knows which one is meant
+        return None  # The file contains two snapshots, so the intended one is ambiguous.
     if not any(map(_is_content, _chunks(read_at, end, size_bytes))):
         return end
     sha256 = hashlib.sha256()
-    for chunk in _chunks(read_at, 0, pages):
+    for chunk in _chunks(read_at, 0, pages_end):
         sha256.update(chunk)
     return end if sha256.digest() == trailer else None
 
@@ -168,23 +173,22 @@ def _chunks(read_at: ReadAt, start: int, end: int) -> Iterator[bytes]:
 
 
 def leaves_below(pages: PageReader, root: int) -> Iterator[Element]:
-    """Yield the elements of all leaves below a page: for small buckets only."""
-    waiting = [(root, 1)]
-    seen = 0
-    while waiting:
-        number, depth = waiting.pop()
-        seen += 1
-        if depth > MAX_DEPTH or seen > 1000:
+    """Yield the elements of all leaves under `root`. Use this only for small buckets."""
+    pending = [(root, 1)]
+    visited_count = 0
+    while pending:
+        number, depth = pending.pop()
+        visited_count += 1
+        if depth > MAX_DEPTH or visited_count > 1000:
             raise PeekFailed("the page tree of a metadata bucket is too large or contains a cycle")
         page = pages.page(number)
         if page.is_branch:
-            waiting.extend((element.child, depth + 1) for element in reversed(list(page.elements())))
+            pending.extend((element.child, depth + 1) for element in reversed(list(page.elements())))
         else:
             yield from page.elements()
 
 
 def _records_in(pages: PageReader, bucket: bytes) -> Iterator[Element]:
-    """Yield what a small bucket holds."""
     inline, root = _opened_bucket(bucket)
     return inline.elements() if inline is not None else leaves_below(pages, root)
 
@@ -208,7 +212,7 @@ def _last_key(pages: PageReader, bucket: bytes) -> bytes | None:
 
 
 def _opened_bucket(bucket: bytes) -> tuple[Page | None, int]:
-    """Return the page that lies in the bucket's entry itself, or the number of its root page."""
+    """Return (page, 0) for an inline bucket, or (None, root page ID) for a regular bucket."""
     if len(bucket) < IN_BUCKET.size:
         raise PeekFailed("a bucket header is too short")
     root, _ = IN_BUCKET.unpack_from(bucket)
@@ -216,14 +220,14 @@ def _opened_bucket(bucket: bytes) -> tuple[Page | None, int]:
 
 
 def revision_of(key: bytes | None) -> int:
-    """Return the main revision that a key of the bucket `key`, or a value like one, says; 0 for none."""
+    """Return the main revision of an encoded revision key, or 0 if the key is missing or too short."""
     return int.from_bytes(key[:8]) if key is not None and len(key) >= 17 else 0
 
 
 def records_backwards(read_at: ReadAt) -> Iterator[tuple[bytes, memoryview]]:
-    """Yield the records of the bucket `key`, the newest revision first; pages are read as they are come to.
+    """Yield the records of the `key` bucket, newest first, reading pages on demand.
 
-    Raises PeekFailed for damage on the way.
+    Raises PeekFailed if a page is damaged.
     """
     for page in _leaves_backwards(read_at):
         yield from page.records_backwards()
@@ -232,30 +236,32 @@ def records_backwards(read_at: ReadAt) -> Iterator[tuple[bytes, memoryview]]:
 def _leaves_backwards(read_at: ReadAt) -> Iterator[Page]:
     pages, buckets = open_buckets(read_at)
     page, root = _opened_bucket(buckets[b"key"])
-    waiting = [[root]] if page is None else []
+    pending = [[root]] if page is None else []
     if page is not None:
         yield page
-    while waiting:
-        if not waiting[-1]:
-            waiting.pop()
+    while pending:
+        if not pending[-1]:
+            pending.pop()
             continue
-        page = pages.page(waiting[-1].pop())
+        page = pages.page(pending[-1].pop())
         if not page.is_branch:
             yield page
-        elif len(waiting) == MAX_DEPTH:
+        elif len(pending) == MAX_DEPTH:
             raise PeekFailed("the tree of bucket `key` is too deep")
         else:
-            waiting.append(page.children())
+            pending.append(page.children())
 
 
 class FileVersions:
-    """Implements ports.etcd.KeyHistory for the bytes of a file; all methods raise PeekFailed for damage."""
+    """Implements `KeyHistory` for a database file. All methods raise PeekFailed if a page is damaged."""
 
     def __init__(self, read_at: ReadAt) -> None:
         self._read_at = read_at
         pages, buckets = open_buckets(read_at)
-        said = {element.key: element.value for element in _records_in(pages, buckets[b"meta"])}
-        scheduled, finished = (revision_of(said.get(name)) for name in (b"scheduledCompactRev", b"finishedCompactRev"))
+        metadata = {element.key: element.value for element in _records_in(pages, buckets[b"meta"])}
+        scheduled, finished = (
+            revision_of(metadata.get(name)) for name in (b"scheduledCompactRev", b"finishedCompactRev")
+        )
         self.compact_revision = max(scheduled, finished)
         self.revision = max(1, self.compact_revision, *(revision_of(key) for key, _ in self._first()))
         self._single_up_to = finished if finished >= scheduled else 0
@@ -266,60 +272,60 @@ class FileVersions:
             return
 
     def changes(self) -> Iterator[KeyVersion]:
-        """Yield every change since the compaction, the newest first."""
-        for place, record in records_backwards(self._read_at):
-            revision = revision_of(place)
+        """Yield every change after the compact revision, newest first."""
+        for revision_key, record in records_backwards(self._read_at):
+            revision = revision_of(revision_key)
             if revision <= self.compact_revision:
                 return
-            if record:  # empty: the mark that a raised revision leaves
-                yield KeyVersion.parse(record, deleted_at=revision if len(place) == _TOMBSTONE_BYTES else None)
+            if record:  # A revision bump writes an empty record.
+                yield KeyVersion.parse(record, deleted_at=revision if len(revision_key) == _TOMBSTONE_BYTES else None)
 
     def live(self) -> Iterator[tuple[bytes, memoryview]]:
-        """Yield each key that is alive with its record (`KeyVersion.parse`), the one that was written last first."""
+        """Yield (key, encoded record) for each live key, newest first."""
         return ((key, record) for _, key, record in self._live())
 
     def some_records(self, most: int) -> dict[bytes, bytes]:
-        """Return records of keys that are alive by their places in the bucket, spread over those that were written last."""
-        places = [place for place, _, _ in islice(self._live(), _MOST_LOOKED_AT)]
-        return self.records_at(places[:: -(-len(places) // most) or 1])
+        """Return an evenly spaced sample of the most recent live records, indexed by revision key."""
+        revision_keys = [revision_key for revision_key, _, _ in islice(self._live(), _MOST_LOOKED_AT)]
+        return self.records_at(revision_keys[:: -(-len(revision_keys) // most) or 1])
 
     def records_at(self, places: Iterable[bytes]) -> dict[bytes, bytes]:
-        """Return the records that are at these places; what a compaction dropped is left out."""
+        """Look up records by revision key. Records removed by compaction are omitted."""
         pages, buckets = open_buckets(self._read_at)
         inline, root = _opened_bucket(buckets[b"key"])
-        found = {}
-        for place in places:
+        records = {}
+        for revision_key in places:
             page = pages.page(root) if inline is None else inline
             for _ in range(MAX_DEPTH):
-                element = page.last_up_to(place)
+                element = page.last_up_to(revision_key)
                 if element is None or not page.is_branch:
                     break
                 page = pages.page(element.child)
-            if element is not None and element.key == place:
-                found[place] = element.value
-        return found
+            if element is not None and element.key == revision_key:
+                records[revision_key] = element.value
+        return records
 
     def _live(self) -> Iterator[tuple[bytes, bytes, memoryview]]:
-        seen: set[int] = set()
-        for place, record in records_backwards(self._read_at):
+        visited: set[int] = set()
+        for revision_key, record in records_backwards(self._read_at):
             key = key_of(record)
-            name = hash(key)
-            is_deletion = len(place) == _TOMBSTONE_BYTES
-            if not key or name in seen:
+            key_hash = hash(key)
+            is_deletion = len(revision_key) == _TOMBSTONE_BYTES
+            if not key or key_hash in visited:
                 continue
-            if is_deletion or revision_of(place) > self._single_up_to:
-                seen.add(name)
+            if is_deletion or revision_of(revision_key) > self._single_up_to:
+                visited.add(key_hash)
             if not is_deletion:
-                yield place, key, record
+                yield revision_key, key, record
 
     def keys(self) -> Iterator[bytes]:
-        """Yield the keys that are alive."""
+        """Yield the live keys."""
         return (key for key, _ in self.live())
 
     def at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
-        """Return each of these keys as it was at a revision of its own; what was not alive then is left out.
+        """Return the version of each key at its requested revision, omitting keys that did not exist then.
 
-        Raises RevisionUnavailable where that was compacted.
+        Raises RevisionUnavailable if a requested revision has been compacted.
         """
         if (earliest := min(wanted.values(), default=self.compact_revision)) < self.compact_revision:
             raise RevisionUnavailable(
@@ -332,14 +338,14 @@ class FileVersions:
                 context={"reason": "compacted", "revision": earliest, "compact_revision": self.compact_revision},
             )
         missing = dict(wanted)
-        found = {}
-        for place, record in records_backwards(self._read_at):
+        versions = {}
+        for revision_key, record in records_backwards(self._read_at):
             if not missing:
                 break
             key = key_of(record)
-            revision = revision_of(place)
+            revision = revision_of(revision_key)
             if key in missing and revision <= missing[key]:
                 del missing[key]
-                if len(place) != _TOMBSTONE_BYTES:
-                    found[key] = KeyVersion.parse(record)
-        return found
+                if len(revision_key) != _TOMBSTONE_BYTES:
+                    versions[key] = KeyVersion.parse(record)
+        return versions

@@ -1,12 +1,13 @@
-"""The bytes of a database file, and the SHA-256 that etcd appends to those of a snapshot.
+"""Open a database file and verify the SHA-256 checksum (trailer) that etcd appends to snapshots.
 
-- The size is taken once, when the file is opened; every later bound derives from it.
-- A file that cannot be opened or mapped is FileUnreadable, with the reason that the system gave.
-- The file must not shrink while it is read: touching a page that is gone ends the process (SIGBUS), as SIGKILL would.
-  What is under way survives that, and the operator is started again.
-- Whether there is a trailer is judged by the size alone, as etcdutl does; a database copied from a data directory has
-  none. The digest covers every byte before it, free pages included: it proves the transport, not the content.
-- It imports nothing heavy: worker processes are started before numpy is loaded.
+The size is read once, when the file is opened, and all bounds derive from it. The file must not shrink while it is
+open, because accessing a removed page kills the process with SIGBUS. Operations in progress survive this as they
+survive SIGKILL, and the operator is restarted.
+
+A database copied from a data directory has no trailer. The checksum covers all preceding bytes, including free pages,
+so it detects transfer errors but does not validate the contents.
+
+This module must not import numpy, which is loaded after the workers have started.
 """
 
 from __future__ import annotations
@@ -27,41 +28,41 @@ from etcd_dr.domain.database import Trailer
 from etcd_dr.errors import Cancelled, FileUnreadable
 from etcd_dr.hints import ShellCommand, hint
 
-TRAILER_BYTES = 32  # as in domain/snapshots/stream.py, which would take as long to load as all of this
+TRAILER_BYTES = 32  # Duplicated from domain/snapshots/stream.py, which is slow to import.
 TRAILER_MODULUS = 512
-"""etcdutl recognises a trailer by the size alone: it is 32 modulo 512 (snapshot/v3_snapshot.go, hasChecksum)."""
+"""etcdutl assumes a trailer if the file size is 32 modulo 512 (snapshot/v3_snapshot.go, hasChecksum)."""
 _PIECE_BYTES = 16 << 20
 _LOOK_EVERY_SECONDS = 0.1
 
 
 @dataclass(frozen=True, slots=True)
 class OpenedSource:
-    """The bytes of one database file; valid inside the `with` of `opened`."""
+    """The contents of a database file, valid until the `open_source` context exits."""
 
     name: str
     view: memoryview
     fd: int | None
-    """The open file, None for bytes in memory."""
+    """The file descriptor, or None for an in-memory buffer."""
 
     @property
     def size(self) -> int:
-        """Size in bytes, the trailer included."""
+        """The size in bytes, including the trailer."""
         return len(self.view)
 
     @property
     def has_trailer(self) -> bool:
-        """Say whether the size implies a SHA-256 at the end."""
+        """Whether the file size implies a trailing SHA-256 checksum."""
         return self.size % TRAILER_MODULUS == TRAILER_BYTES
 
     @property
     def data_size(self) -> int:
-        """Size in bytes of the database, the trailer left out."""
+        """The size in bytes, excluding the trailer."""
         return self.size - TRAILER_BYTES if self.has_trailer else self.size
 
     def read(self, offsets: Sequence[int], sizes: Sequence[int]) -> list[bytes]:
-        """Return copies of some pieces inside the file, without mapping them. Raises FileUnreadable."""
+        """Copy byte ranges from the file without mapping them. Raises FileUnreadable."""
         if self.fd is None:
-            return [bytes(self.view[at : at + size]) for at, size in zip(offsets, sizes, strict=True)]
+            return [bytes(self.view[offset : offset + size]) for offset, size in zip(offsets, sizes, strict=True)]
         try:
             pieces = list(map(os.pread, repeat(self.fd), sizes, offsets))
         except OSError as error:
@@ -71,14 +72,16 @@ class OpenedSource:
         return pieces
 
     def release(self, begin: int, end: int) -> None:
-        """Give mapped pages back to the system's cache, from a multiple of the page size on; they stay readable."""
-        if self.fd is not None and isinstance(mapped := self.view.obj, mmap.mmap):
-            with suppress(OSError):  # locked memory stays
-                mapped.madvise(mmap.MADV_DONTNEED, max(begin, 0), end - max(begin, 0))
+        """Drop a mapped range from this process's resident memory. The range remains readable.
+
+        `start` must be a multiple of the system page size.
+        """
+        if self.fd is not None and isinstance(mapping := self.view.obj, mmap.mmap):
+            with suppress(OSError):  # Locked memory cannot be released.
+                mapping.madvise(mmap.MADV_DONTNEED, max(begin, 0), end - max(begin, 0))
 
 
 def not_read_whole(name: str) -> FileUnreadable:
-    """Return the error for bytes that were there when the file was opened, and cannot be had."""
     return FileUnreadable(
         "short read: the file was truncated while open, or a disk read failed",
         subject=name,
@@ -88,7 +91,7 @@ def not_read_whole(name: str) -> FileUnreadable:
 
 @contextmanager
 def opened(source: Path | bytes | bytearray | memoryview) -> Iterator[OpenedSource]:
-    """Lend the bytes of a source. Raises FileUnreadable."""
+    """Memory-map a file, or wrap an in-memory buffer. Raises FileUnreadable."""
     if not isinstance(source, Path):
         yield OpenedSource("(bytes in memory)", memoryview(source).cast("B"), None)
         return
@@ -96,25 +99,25 @@ def opened(source: Path | bytes | bytearray | memoryview) -> Iterator[OpenedSour
     try:
         size = os.fstat(fd).st_size
         try:
-            mapped = mmap.mmap(fd, size, prot=mmap.PROT_READ) if size else None
+            mapping = mmap.mmap(fd, size, prot=mmap.PROT_READ) if size else None
         except (OSError, ValueError) as error:
             raise _unreadable(source, error) from error
-        view = memoryview(mapped or b"")
+        view = memoryview(mapping or b"")
         try:
             yield OpenedSource(str(source), view, fd)
         finally:
-            # Arrays over the mapping may still be alive in a traceback; the mapping then ends with the last of them.
+            # A traceback may still reference arrays backed by the mapping. It is then unmapped when they are freed.
             with suppress(BufferError):
                 view.release()
-                if mapped is not None:
-                    mapped.close()
+                if mapping is not None:
+                    mapping.close()
     finally:
         os.close(fd)
 
 
 def _open_regular(path: Path) -> int:
     try:
-        # Without O_NONBLOCK opening a named pipe would wait for a writer for ever.
+        # Without O_NONBLOCK, opening a named pipe would block until a writer appears.
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except (OSError, ValueError) as error:
         raise _unreadable(path, error) from error
@@ -141,30 +144,29 @@ def _unreadable(path: Path, error: OSError | ValueError) -> FileUnreadable:
 
 
 def _stored_trailer(source: OpenedSource) -> Trailer:
-    """Return the trailer unchecked."""
     if not source.has_trailer or source.size <= TRAILER_BYTES:
         return Trailer(present=False)
     return Trailer(present=True, digest=bytes(source.view[source.data_size :]).hex())
 
 
 def _checked_trailer(source: OpenedSource, *, stop: Callable[[], object]) -> Trailer:
-    """Return the trailer compared with the digest of the bytes before it. Raises what `stop` raises.
+    """Compare the trailer with the SHA-256 digest of the preceding bytes.
 
-    Pieces are large: a thread that runs beside busy ones asks for Python's lock a few times only.
+    The blocks are large, so that this thread rarely competes for the GIL.
     """
     stored = _stored_trailer(source)
     if not stored.present:
         return stored
     digest = hashlib.sha256()
-    for at in range(0, source.data_size, _PIECE_BYTES):
+    for offset in range(0, source.data_size, _PIECE_BYTES):
         stop()
-        digest.update(source.view[at : min(at + _PIECE_BYTES, source.data_size)])
-        source.release(at, at + _PIECE_BYTES)
+        digest.update(source.view[offset : min(offset + _PIECE_BYTES, source.data_size)])
+        source.release(offset, offset + _PIECE_BYTES)
     return Trailer(present=True, digest=stored.digest, matches=digest.hexdigest() == stored.digest)
 
 
 class TrailerCheck:
-    """The digest of all bytes, computed in a thread of its own beside other work; that work failing ends it."""
+    """Verifies the trailer in a background thread. The thread is canceled if the `with` block raises an exception."""
 
     def __init__(self, source: OpenedSource, *, wanted: bool) -> None:
         self._source = source
@@ -180,13 +182,13 @@ class TrailerCheck:
             self._thread.start()
         return self
 
-    def __exit__(self, kind: object, *_: object) -> None:
-        if kind is not None and self._thread is not None:
+    def __exit__(self, exc_type: object, *_: object) -> None:
+        if exc_type is not None and self._thread is not None:
             self._is_given_up = True
             self._thread.join()
 
     def outcome(self, stop: Callable[[], object] | None = None) -> Trailer:
-        """Wait for the trailer and return it, or raise what kept it from being checked, or what `stop` raises."""
+        """Wait for the verification and return its result. Exceptions from the thread or from `stop` propagate."""
         if self._thread is None:
             return _stored_trailer(self._source)
         try:
@@ -204,7 +206,7 @@ class TrailerCheck:
     def _run(self) -> None:
         try:
             self._outcome = _checked_trailer(self._source, stop=self._look)
-        except Exception as error:  # noqa: BLE001 - carried to the caller's thread and raised there
+        except Exception as error:  # noqa: BLE001 - re-raised in the calling thread
             self._failure = error
 
     def _look(self) -> None:

@@ -1,9 +1,10 @@
-"""Count the records of the bucket `key` and their bytes by key prefix, while they are checked.
+"""Count records and bytes by key prefix while the `key` bucket is checked.
 
-- Only large prefixes get a row, so only those are counted. A sample that is drawn by bytes finds them beforehand; it
-  decides which rows there are, and never a figure. Each record then counts in the longest prefix that it begins with.
-- That takes one binary search for each record, and one word that the caller keeps until it is known whether the record
-  is an old revision. Neither time nor memory depends on how many namespaces there are.
+A sample weighted by size selects the large prefixes in advance. The sample determines only which prefixes are reported,
+and the counts are exact. Each record is attributed to its longest matching prefix.
+
+This costs one binary search and one 64-bit word per record, regardless of the number of namespaces. The caller stores
+the words until it knows which records are old revisions.
 """
 
 from __future__ import annotations
@@ -14,44 +15,51 @@ from contextlib import suppress
 
 import numpy as np
 
+from etcd_dr.boltdb.arrays import Flags, Ints, Words
 from etcd_dr.boltdb.keyspace import Keyspace, Records
 from etcd_dr.boltdb.keyvalue import UserKeys
-from etcd_dr.boltdb.tree import Flags, Ints, PageSpans, UnevenTree, Words
+from etcd_dr.boltdb.tree import PageSpans, UnevenTree
 from etcd_dr.domain.usage import Figures, longest_among, worth_counting
 
 _SAMPLED_LEAVES = 2048
 _SAMPLED_KEYS = 4096
 _MOST_BYTES = 192
-"""Of a prefix: room for a cluster's prefix, a group, a resource and a namespace."""
+"""Long enough for a cluster prefix, an API group, a resource and a namespace."""
 _PREFIX_BITS = 16
 _GOLDEN_RATIO = 0.6180339887498949
 
 
 class PrefixCount:
-    """Get the `words` of all records, then ask for their `figures`."""
+    """Counts usage by key prefix. Call `encode` for all records, then pass the results to `summarize`."""
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._prefixes = sorted(worth_counting(_sampled_folders(keyspace)))
-        number = {prefix: index for index, prefix in enumerate(self._prefixes)}
+        index_by_prefix = {prefix: index for index, prefix in enumerate(self._prefixes)}
         self._lengths = np.array([len(prefix) for prefix in self._prefixes])
-        self._parents = np.array([number[longest_among(number, prefix[:-1])] for prefix in self._prefixes])
-        # The keys of a prefix lie between it and the same with `0`, which follows the slash. The first one is empty.
+        self._parents = np.array(
+            [index_by_prefix[longest_among(index_by_prefix, prefix[:-1])] for prefix in self._prefixes]
+        )
+        # The keys under "a/" sort between "a/" and "a0", because "0" follows "/" in ASCII. The first prefix is empty.
         bounds = sorted({b"", *self._prefixes, *(prefix[:-1] + b"0" for prefix in self._prefixes[1:])})
         self._bounds = np.array(bounds, dtype=np.bytes_)
-        self._from_bound = np.array([number[longest_among(number, bound)] for bound in bounds])
+        self._from_bound = np.array([index_by_prefix[longest_among(index_by_prefix, bound)] for bound in bounds])
 
     def words(self, records: Records, keys: UserKeys) -> Words:
-        """Return the size of each record and the number of its prefix, in one word."""
+        """Pack each record's size and prefix index into a 64-bit word."""
         heads = records.image.pieces(keys.start, self._bounds.itemsize).view(self._bounds.dtype).reshape(-1)
-        found = self._from_bound[np.searchsorted(self._bounds, heads, side="right") - 1]
-        while (is_short := self._lengths[found] > keys.size).any():  # what follows the key went on like the prefix
-            found[is_short] = self._parents[found[is_short]]
+        prefix_index = self._from_bound[np.searchsorted(self._bounds, heads, side="right") - 1]
+        # A short key can match a longer prefix by accident, through the bytes that follow the key.
+        while (is_short := self._lengths[prefix_index] > keys.size).any():
+            prefix_index[is_short] = self._parents[prefix_index[is_short]]
         sizes = records.elements.end - records.elements.start
-        words: Words = (sizes << _PREFIX_BITS | found).astype(np.uint64)
+        words: Words = (sizes << _PREFIX_BITS | prefix_index).astype(np.uint64)
         return words
 
     def figures(self, chunks: Iterable[tuple[Words, Flags]]) -> dict[bytes, Figures]:
-        """Return them for each prefix that has records, from the word of each record and whether it is an old revision."""
+        """Return the totals of each prefix that has records.
+
+        Each chunk pairs the output of `encode` with a mask of the records that are old revisions.
+        """
         sums = np.zeros((2, 2 * len(self._prefixes)), dtype=np.int64)
         for words, is_old in chunks:
             column = 2 * words.astype(np.uint16).astype(np.int64) + is_old
@@ -63,9 +71,9 @@ class PrefixCount:
 
 
 def _sampled_folders(keyspace: Keyspace) -> Counter[bytes]:
-    """Return the keys of some records up to their last slash, each with about the bytes that it stands for."""
+    """Estimate the bytes per folder (a key up to its last slash) from a sample of records."""
     folders: Counter[bytes] = Counter()
-    with suppress(UnevenTree):  # the check meets it too, and begins again
+    with suppress(UnevenTree):  # The main check hits the same exception and restarts.
         spans, leaf_weights = _sampled_leaves(keyspace)
         for first, records in keyspace.records_of(spans):
             keys = keyspace.user_keys(records)
@@ -80,26 +88,29 @@ def _sampled_folders(keyspace: Keyspace) -> Counter[bytes]:
 
 
 def _sampled_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
-    """Return some leaves, and the bytes that each stands for: a few of each chunk are drawn, and from these again."""
-    nothing = np.zeros(0, dtype=np.int64)
-    parts = [PageSpans(nothing, nothing, nothing, nothing)]
-    weights = [nothing]
+    """Return a sample of leaves and the number of bytes that each represents.
+
+    Leaves are first sampled within each chunk, and the combined result is sampled again.
+    """
+    empty = np.zeros(0, dtype=np.int64)
+    parts = [PageSpans(empty, empty, empty, empty)]
+    weights = [empty]
     for chunk in range(keyspace.chunk_count):
         spans = keyspace.sizes(chunk)
-        drawn, stands_for = _drawn(spans.span, max(8, 16 * _SAMPLED_LEAVES // keyspace.chunk_count))
-        parts.append(spans.take(drawn))
-        weights.append(stands_for)
-    drawn, stands_for = _drawn(np.concatenate(weights), _SAMPLED_LEAVES)
-    spans, sound = keyspace.looked_at(PageSpans.joined(parts).take(drawn))
-    return spans, stands_for[sound]
+        sampled, sample_weights = _drawn(spans.span, max(8, 16 * _SAMPLED_LEAVES // keyspace.chunk_count))
+        parts.append(spans.take(sampled))
+        weights.append(sample_weights)
+    sampled, sample_weights = _drawn(np.concatenate(weights), _SAMPLED_LEAVES)
+    spans, valid = keyspace.looked_at(PageSpans.concatenate(parts).take(sampled))
+    return spans, sample_weights[valid]
 
 
-def _drawn(weights: Ints, most: int) -> tuple[Ints, Ints]:
-    """Return some indexes, the heavy ones more likely, and the weight that each stands for; of few, all."""
-    if len(weights) <= most:
+def _drawn(weights: Ints, max_count: int) -> tuple[Ints, Ints]:
+    """Return a weighted sample of at most `max_count` indexes, and the weight that each represents."""
+    if len(weights) <= max_count:
         return np.arange(len(weights)), weights
     ends = np.cumsum(weights)
-    # No even steps: they could keep pace with a writer that takes turns among its namespaces.
-    places = np.arange(most) * _GOLDEN_RATIO % 1 * ends[-1]
-    index, times = np.unique(np.searchsorted(ends, places), return_counts=True)
-    return index, times * (ends[-1] // most)
+    # Even steps could coincide with the pattern of a client that writes to its namespaces in rotation.
+    positions = np.arange(max_count) * _GOLDEN_RATIO % 1 * ends[-1]
+    index, hits = np.unique(np.searchsorted(ends, positions), return_counts=True)
+    return index, hits * (ends[-1] // max_count)

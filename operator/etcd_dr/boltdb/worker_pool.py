@@ -1,19 +1,18 @@
-"""Worker processes that share the work on one large file, how they are started, and the files that they share.
+"""Manage the worker processes that help to read a large database, and the files that they share.
 
-- All look at the same open file. The queue is a file that they read through one shared offset: the kernel hands each
-  number out once.
-- A worker may be late or die; what it took and did not answer is done again by the caller. Results never depend on it.
-  Only a worker ended by SIGBUS says something of its own: the disk could not give the file's bytes.
-- A fork is cheapest: it begins where the caller stands, with everything loaded and walked. But only the thread that
-  forks goes on in the child, and locks that others held stay locked for ever: gRPC's above all
-  (grpc/doc/fork_support.md). So the caller must have exactly one thread, native ones counted, and no gRPC loaded.
-- Everywhere else a fresh interpreter is spawned at once, so that it loads numpy while the caller does. It finds this
-  package where this process found it, and nothing in the current directory (`-P`): a database may be examined in a
-  directory that another user fills.
-- Either way a worker is ended by SIGKILL or by the end of its input, and is waited for.
-- What is kept of each record of a large file goes to a disk, into files without a name: nothing is left behind. Where
-  none can be made, memory stands in up to a limit.
-- It imports nothing heavy.
+- The task queue is a file with a shared offset, so the kernel gives each task to one process.
+- If a worker dies, the parent repeats its tasks. The exception is SIGBUS, which means that the file is unreadable.
+- Forking is cheapest, because the child inherits the loaded modules and the traversed tree. However, locks held by
+  other threads stay locked in the child, notably in gRPC (grpc/doc/fork_support.md). Forking therefore requires a
+  single thread, including native threads, and that gRPC is not loaded.
+- Otherwise, a new interpreter is spawned immediately, so that both processes load numpy concurrently. It imports this
+  package from the same location as the parent. `-P` keeps it from importing from the current directory, which another
+  user may control.
+- A worker exits on SIGKILL or at the end of its input, and is always reaped.
+- Per-record data for large databases is spilled to unnamed files, which need no cleanup. If they cannot be created, a
+  limited amount of memory is used instead.
+
+This module must not import numpy.
 """
 
 from __future__ import annotations
@@ -24,6 +23,7 @@ import signal
 import struct
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -35,20 +35,20 @@ from etcd_dr.boltdb.source import OpenedSource, not_read_whole
 from etcd_dr.linux import memfd_create
 
 WORTHWHILE_BYTES = 48 << 20
-"""Below this size a forked worker costs more than it brings."""
+"""The smallest file for which forking a worker saves time."""
 _WORTHWHILE_BYTES_SPAWNED = 512 << 20
-"""The same for a fresh interpreter, which takes a fifth of a processor second to start."""
-ON_DISK_FROM_BYTES = 128 << 20
-"""A smaller file has too few records to be worth a file on a disk."""
-MOST_BYTES_IN_MEMORY = 48 << 20
-"""Of all processes together."""
+"""The smallest file for which spawning a worker saves time. A new interpreter needs 0.2 CPU seconds to start."""
+DISK_SPILL_THRESHOLD_BYTES = 128 << 20
+"""Smaller databases have so few records that their spill files are kept in memory."""
+MAX_MEMORY_SPILL_BYTES = 48 << 20
+"""The combined limit for the in-memory spill files of all processes."""
 _NUMBER = struct.Struct("<I")
-# One thread for numpy's linear algebra, which is not used here: others cost time and forbid a fork.
+# numpy's linear algebra threads are not needed here. They slow down startup and prevent forking.
 _ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 
 def may_fork() -> bool:
-    """Say whether a fork of this process is whole."""
+    """Return whether it is safe to fork this process."""
     if "grpc" in sys.modules:
         return False
     with suppress(OSError):
@@ -58,13 +58,13 @@ def may_fork() -> bool:
 
 def environment() -> dict[str, str]:
     """Return the environment for a spawned worker."""
-    found_in = str(Path(etcd_dr.__file__).resolve().parents[1])
-    search = os.pathsep.join(filter(None, (found_in, os.environ.get("PYTHONPATH"))))
-    return {**os.environ, "PYTHONPATH": search, **_ONE_THREAD}
+    package_root = str(Path(etcd_dr.__file__).resolve().parents[1])
+    search_path = os.pathsep.join(filter(None, (package_root, os.environ.get("PYTHONPATH"))))
+    return {**os.environ, "PYTHONPATH": search_path, **_ONE_THREAD}
 
 
 class Spill(NamedTuple):
-    """A file for each process, the caller's first, and how much each may hold; None: as much as its disk."""
+    """The spill file descriptors (one per process, parent first), and an optional size limit for each file."""
 
     files: Sequence[int]
     most_bytes: int | None
@@ -72,21 +72,20 @@ class Spill(NamedTuple):
 
 @contextmanager
 def spill_for(source: OpenedSource, *, directory: Path | None, processes: int = 1) -> Iterator[Spill]:
-    """Lend files for what is kept of a source's records; `directory` None is the system's temporary one."""
+    """Open temporary files for per-record data. If `directory` is None, use the system's temporary directory."""
     with ExitStack() as stack:
         spill = None
-        if source.size >= ON_DISK_FROM_BYTES:
+        if source.size >= DISK_SPILL_THRESHOLD_BYTES:
             with suppress(OSError):
                 spill = Spill([_unnamed_file(directory, stack) for _ in range(processes)], None)
-        yield spill or Spill([_memory_file(stack) for _ in range(processes)], MOST_BYTES_IN_MEMORY // processes)
+        yield spill or Spill([_memory_file(stack) for _ in range(processes)], MAX_MEMORY_SPILL_BYTES // processes)
 
 
 def _unnamed_file(directory: Path | None, stack: ExitStack) -> int:
+    parent = directory or os.environ.get("TMPDIR") or "/tmp"  # noqa: S108 - the file has no name
     try:
-        file = os.open(directory or os.environ.get("TMPDIR") or "/tmp", os.O_TMPFILE | os.O_RDWR, 0o600)  # noqa: S108 - it has no name
-    except OSError:  # NFS has no such files
-        import tempfile  # noqa: PLC0415 - it takes a hundredth of the time of `snapshot status`
-
+        file = os.open(parent, os.O_TMPFILE | os.O_RDWR, 0o600)
+    except OSError:  # NFS does not support O_TMPFILE.
         return stack.enter_context(tempfile.TemporaryFile(dir=directory)).fileno()
     stack.callback(os.close, file)
     return file
@@ -99,7 +98,7 @@ def _memory_file(stack: ExitStack) -> int:
 
 
 class WorkerProcess:
-    """A process that reads requests and writes answers, line by line."""
+    """A child process that exchanges line-based requests and responses over pipes."""
 
     def __init__(
         self, pid: int, requests: BinaryIO, answers: BinaryIO, program: subprocess.Popen[bytes] | None = None
@@ -108,14 +107,14 @@ class WorkerProcess:
         self.requests = requests
         self.answers = answers
         self.returncode: int | None = None
-        """How it ended, once it was waited for; negative for a signal."""
+        """The exit status after the process has been reaped. It is negative if a signal killed the process."""
         self._program = program
 
     @classmethod
     def spawned(cls, number: int, files: Sequence[int]) -> WorkerProcess:
-        """Start a fresh interpreter."""
+        """Start a worker in a new interpreter."""
         program = subprocess.Popen(
-            [sys.executable, "-P", "-m", "etcd_dr.boltdb.sharing", str(number), *map(str, files)],
+            [sys.executable, "-P", "-m", "etcd_dr.boltdb.parallel", str(number), *map(str, files)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=files,
@@ -125,30 +124,30 @@ class WorkerProcess:
 
     @classmethod
     def forked(cls, serve: Callable[[BinaryIO, BinaryIO], None]) -> WorkerProcess:
-        """Start a copy of this process that serves requests and never comes back."""
-        request_out, request_in = os.pipe()
-        answer_out, answer_in = os.pipe()
+        """Fork a worker that runs `serve` and then exits."""
+        request_read_fd, request_write_fd = os.pipe()
+        response_read_fd, response_write_fd = os.pipe()
         pid = os.fork()
         if pid == 0:
             try:
                 for number in (signal.SIGTERM, signal.SIGHUP):
-                    signal.signal(number, signal.SIG_DFL)  # the caller's handlers are for the caller
-                os.close(request_in)
-                os.close(answer_out)
-                serve(os.fdopen(request_out, "rb"), os.fdopen(answer_in, "wb"))
+                    signal.signal(number, signal.SIG_DFL)  # Do not run the parent's signal handlers.
+                os.close(request_write_fd)
+                os.close(response_read_fd)
+                serve(os.fdopen(request_read_fd, "rb"), os.fdopen(response_write_fd, "wb"))
             finally:
-                os._exit(0)  # what the caller has buffered or registered is the caller's
-        os.close(request_out)
-        os.close(answer_in)
-        return cls(pid, os.fdopen(request_in, "wb"), os.fdopen(answer_out, "rb"))
+                os._exit(0)  # Do not flush the parent's buffers or run its exit handlers.
+        os.close(request_read_fd)
+        os.close(response_write_fd)
+        return cls(pid, os.fdopen(request_write_fd, "wb"), os.fdopen(response_read_fd, "rb"))
 
     def kill(self) -> None:
-        """End it; without effect on one that was waited for."""
+        """Kill the process, unless it has already been reaped."""
         if self.returncode is None:
             os.kill(self.pid, signal.SIGKILL)
 
     def close(self) -> None:
-        """Wait for its end, and close the pipes."""
+        """Close the pipes and wait for the process to exit."""
         with suppress(BrokenPipeError):
             self.requests.close()
         if self.returncode is None:
@@ -160,18 +159,18 @@ class WorkerProcess:
 
 
 class TaskQueue:
-    """Numbers that several processes take from, each number once."""
+    """A queue of task numbers shared between processes. Each number is delivered once."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
 
     def fill(self, numbers: Iterable[int]) -> None:
-        """Put numbers into the queue; no process may be taking."""
+        """Replace the contents of the queue. No process may read from it during this call."""
         os.ftruncate(self._fd, 0)
         os.lseek(self._fd, 0, os.SEEK_SET)
-        rest = memoryview(b"".join(map(_NUMBER.pack, numbers)))
-        while rest:
-            rest = rest[os.write(self._fd, rest) :]
+        remaining = memoryview(b"".join(map(_NUMBER.pack, numbers)))
+        while remaining:
+            remaining = remaining[os.write(self._fd, remaining) :]
         os.lseek(self._fd, 0, os.SEEK_SET)
 
     def __iter__(self) -> Iterator[int]:
@@ -180,7 +179,7 @@ class TaskQueue:
 
 
 class WorkerPool:
-    """The workers of one run, possibly none; valid inside the `with` of `worker_pool`."""
+    """Zero or more workers for one operation, valid until the `worker_pool` context exits."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
@@ -194,23 +193,23 @@ class WorkerPool:
 
     @property
     def has_workers(self) -> bool:
-        """Say whether any process would share the work."""
+        """Whether any worker is running or is waiting to be forked."""
         return bool(self.workers) or self._to_fork > 0
 
     def prepare(
         self, source: OpenedSource, *, processes: int | None, has_threads: bool = False, scratch: Path | None = None
     ) -> None:
-        """Spawn the workers that are worth it for this source, or leave them for `fork`.
+        """Create the shared files, and either spawn the workers now or plan to `fork` them later.
 
-        `processes` counts the caller; None chooses by size. `has_threads`: the caller is about to start some. `scratch`
-        is the directory of `spill`.
+        `processes` includes the parent, and None selects the number by file size. Set `has_threads` if the caller is
+        about to start threads. `scratch` is the directory for spill files.
         """
-        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # without effect when numpy is loaded already
-        forks = may_fork() and not has_threads
+        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # This has no effect if numpy is already loaded.
+        should_fork = may_fork() and not has_threads
         count = max(0, min(processes or 1, 16) - 1)
         if processes is None and len(os.sched_getaffinity(0)) > 1:
-            count = int(source.size >= (WORTHWHILE_BYTES if forks else _WORTHWHILE_BYTES_SPAWNED))
-        # An embedded interpreter has no program to start.
+            count = int(source.size >= (WORTHWHILE_BYTES if should_fork else _WORTHWHILE_BYTES_SPAWNED))
+        # An embedded interpreter has no executable to spawn.
         if source.fd is None or not sys.executable:
             count = 0
         self.spill = self._stack.enter_context(spill_for(source, directory=scratch, processes=1 + count))
@@ -219,14 +218,15 @@ class WorkerPool:
         self._source_name = source.name
         queue = _memory_file(self._stack)
         self.marks_file = _memory_file(self._stack)
-        self.queue, files = TaskQueue(queue), [queue, self.marks_file, *self.spill.files]
-        if forks:
+        self.queue = TaskQueue(queue)
+        files = [queue, self.marks_file, *self.spill.files]
+        if should_fork:
             self._to_fork = count
         else:
             self.workers += [WorkerProcess.spawned(number, [source.fd, *files]) for number in range(1, count + 1)]
 
     def fork(self, serve: Callable[[int, BinaryIO, BinaryIO], None]) -> None:
-        """Start the workers that were left to be forked: `serve` gets the number of its worker, requests and answers."""
+        """Fork the planned workers. Each calls `serve` with its number and its request and response pipes."""
         count = self._to_fork
         self._to_fork = 0
         for number in range(1, count + 1):
@@ -242,33 +242,33 @@ class WorkerPool:
                 worker.requests.flush()
 
     def answers(self) -> list[Any]:
-        """Wait for one answer of each worker; those that died are removed and have none.
+        """Wait for one response from each worker, and remove workers that have died.
 
-        Raises FileUnreadable where the disk ended one.
+        Raises FileUnreadable if a worker was killed by SIGBUS.
         """
-        answers = []
+        responses = []
         for worker in list(self.workers):
             line = worker.answers.readline()
             if line.endswith(b"\n"):
-                answers.append(json.loads(line))
+                responses.append(json.loads(line))
                 continue
             self.workers.remove(worker)
-            worker.kill()  # without effect on one that ended by itself, which keeps its own status
+            worker.kill()  # A worker that has already exited keeps its original status.
             worker.close()
             if worker.returncode == -signal.SIGBUS:
                 raise not_read_whole(self._source_name)
-        return answers
+        return responses
 
     def stop(self) -> None:
-        """End all workers, without waiting for the system to take them apart; safe to call twice."""
+        """Kill all workers without waiting for them to exit. This method is idempotent."""
         for worker in self.workers:
-            worker.kill()  # a worker holds nothing that needs an orderly end
+            worker.kill()  # Workers have no state that needs a graceful shutdown.
         self.stopped += self.workers
         self.workers.clear()
         self._to_fork = 0
 
     def close(self) -> None:
-        """Stop all and wait until they are gone."""
+        """Kill all workers and wait for them to exit."""
         self.stop()
         for worker in self.stopped:
             worker.close()
@@ -276,10 +276,9 @@ class WorkerPool:
 
 @contextmanager
 def worker_pool() -> Iterator[WorkerPool]:
-    """Lend a pool without workers yet, and end those that it gets.
+    """Yield an empty pool, and stop its workers on exit.
 
-    It is to be entered before the source is opened: so that the system takes the workers apart while the caller lets
-    go of its own mapping.
+    Enter this context before opening the source, so that the workers terminate while the parent unmaps the file.
     """
     with ExitStack() as stack:
         pool = WorkerPool(stack)

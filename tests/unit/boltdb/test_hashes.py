@@ -6,10 +6,11 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcd_dr.boltdb.hashes import DropMarks, Partitioning, crc32c, joined
-from etcd_dr.boltdb.keyspace import RevisionKeys
+from etcd_dr.boltdb.arrays import Image
+from etcd_dr.boltdb.crc import crc32c, joined
+from etcd_dr.boltdb.hashes import DropMarks, Partitioning
+from etcd_dr.boltdb.keys import RevisionKeys
 from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, fits_layout, judged, located
-from etcd_dr.boltdb.tree import Image
 from fakes.etcd_history import key_value, revision_key
 
 numbers = st.one_of(

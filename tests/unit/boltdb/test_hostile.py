@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from etcd_dr.boltdb import examine, hash_kv
-from etcd_dr.boltdb.single_pages import MAX_ERRORS, MAX_WARNINGS
+from etcd_dr.boltdb.findings import MAX_ERRORS, MAX_WARNINGS
 from etcd_dr.domain.database import Examination
 from etcd_dr.errors import SnapshotDamaged
 from fakes.bolt_file import BRANCH, LEAF, BoltFile, Shape

@@ -24,7 +24,7 @@ import pytest
 from etcd_dr import boltdb
 from etcd_dr.boltdb import examine, hash_kv, hashes, keyspace, tree, window
 from etcd_dr.boltdb.examination import WantedResults, examination, later_records
-from etcd_dr.boltdb.single_pages import Findings
+from etcd_dr.boltdb.findings import Findings
 from etcd_dr.boltdb.source import opened
 from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, environment, may_fork, worker_pool
 from etcd_dr.domain.database import DatabaseStatus, Examination
@@ -162,7 +162,7 @@ with worker_pool() as pool:
     with opened(path) as source:
         pool.prepare(source, processes=workers, has_threads=how == "threads")
         from etcd_dr.boltdb.examination import WantedResults, examination
-        from etcd_dr.boltdb.single_pages import Findings
+        from etcd_dr.boltdb.findings import Findings
         status = examination(source, pool, wanted=WantedResults(live_keys=True, hash_kv=True), findings=Findings())
 kinds = ["forked" if worker._program is None else "spawned" for worker in pool.stopped]
 pids = [worker.pid for worker in pool.stopped]
@@ -236,15 +236,18 @@ def answers(path: Path) -> list[object]:
 
 
 POOL = sys.modules[WorkerPool.__module__]  # a function hides its name in the package
-COPIED = [(window, "MAX_REGIONS", 0), (tree, "_BRANCHES_AT_ONCE", 7), (keyspace, "_BYTES_PER_PART", 300_000)]
-COPIED += [(tree, "_MOST_LEAVES_KEPT", 0), (window, "_MAX_COPIED_FRACTION", float("inf"))]
+COPIED = [(window, "MAX_REGIONS", 0), (tree, "_BRANCH_BATCH_SIZE", 7), (keyspace, "_BYTES_PER_BATCH", 300_000)]
+COPIED += [(tree, "_MAX_CACHED_LEAVES", 0), (window, "_MAX_COPIED_FRACTION", float("inf"))]
 LIMITS = {
     "pages are copied, a few at a time": ("sound", COPIED),
     "a scattered file is mapped completely": ("sound", [(window, "MAX_REGIONS", 0)]),
     "damage is the same in copies": ("damaged", COPIED),
     "a tree of uneven depth, too": ("uneven", COPIED),
-    "without room it is redone": ("sound", [(POOL, "MOST_BYTES_IN_MEMORY", 30_000), (hashes, "_WORTH_SHARING", 0)]),
-    "it waits on a disk": ("sound", [(POOL, "ON_DISK_FROM_BYTES", 0), (window, "REGION_BYTES", 1 << 17)]),
+    "without room it is redone": (
+        "sound",
+        [(POOL, "MAX_MEMORY_SPILL_BYTES", 30_000), (hashes, "_MIN_PARALLEL_RECORDS", 0)],
+    ),
+    "it waits on a disk": ("sound", [(POOL, "DISK_SPILL_THRESHOLD_BYTES", 0), (window, "REGION_BYTES", 1 << 17)]),
 }
 
 

@@ -1,16 +1,16 @@
-"""This process and its workers, reading the bucket `key` of one file together.
+"""Read the `key` bucket in parallel with worker processes.
 
-- A phase is a queue of numbers (chunks or partitions of keys). Every number gets exactly one plain result, whichever
-  process took it; results are returned in order, and do not depend on who computed them.
-- Phases follow one another: none begins before all results of the last one have been given. The first one,
-  `CheckChunk`, says how many records each chunk has, and where the hashes of its keys are; with that `Table` records
-  have ordinals.
-- What the stores of hashes have no room for is computed again for each partition: slower, and nearly as small in memory.
-- In memory stay a byte for each page, a bit for each record and process, and a few numbers for each branch and chunk.
-- Workers are only asked when the walk to the leaves found nothing wrong, so that they find the same leaves. A spawned
-  worker repeats that walk instead of being sent the leaves: it is cheap, and both sides compute the same.
-- A worker (`python -m etcd_dr.boltdb.sharing NUMBER FILE QUEUE MARKS HASHES...`, or a fork) talks in lines of JSON: one
-  message in, at most one answer out; when its input ends, so does it.
+- Work proceeds in sequential phases. Each phase is a queue of numbered tasks, which are chunks or key partitions.
+  Results are returned in task order and do not depend on which process computed them.
+- The first phase, `CheckChunk`, produces the `ChunkTable`, which gives each record an ordinal.
+- Key hashes that do not fit in the spill files are recomputed for each partition. This is slower, but needs little
+  additional memory.
+- Memory use is one byte per page, one bit per record and process, and a few integers per branch and chunk.
+- Workers are used only if the tree traversal skipped no pages, so that all processes see the same leaves. A spawned
+  worker repeats the traversal, which is cheap and deterministic.
+
+A worker is either a fork or `python -m etcd_dr.boltdb.parallel NUMBER FILE QUEUE MARKS HASHES...`. It reads one JSON
+request per line, writes at most one response, and exits at the end of its input.
 """
 
 from __future__ import annotations
@@ -29,13 +29,16 @@ from typing import Any, BinaryIO
 
 import numpy as np
 
+from etcd_dr.boltdb.arrays import Flags, Image, Ints, Words
 from etcd_dr.boltdb.buckets import Bucket, leaves_of
-from etcd_dr.boltdb.hashes import COUNTED_AT_ONCE, MARKED_AT_ONCE, DropMarks, Partitioning, Segment, WordStore, joined
-from etcd_dr.boltdb.keyspace import MAX_REVISION, WHERE, Keyspace, Records, RevisionKeys
+from etcd_dr.boltdb.crc import joined
+from etcd_dr.boltdb.findings import Findings, PlainFindings
+from etcd_dr.boltdb.hashes import COUNTED_AT_ONCE, MARKED_AT_ONCE, DropMarks, Partitioning, Segment, WordStore
+from etcd_dr.boltdb.keys import RevisionKeys
+from etcd_dr.boltdb.keyspace import MAX_REVISION, WHERE, Keyspace, Records
 from etcd_dr.boltdb.keyvalue import KeyHasher, UserKeys
-from etcd_dr.boltdb.single_pages import Findings, PlainFindings
 from etcd_dr.boltdb.source import OpenedSource
-from etcd_dr.boltdb.tree import Flags, Image, Ints, Pages, UnevenTree, Words, claim, walk_above_leaves
+from etcd_dr.boltdb.tree import Pages, UnevenTree, claim, walk_above_leaves
 from etcd_dr.boltdb.usage import PrefixCount
 from etcd_dr.boltdb.window import Window
 from etcd_dr.boltdb.worker_pool import Spill, TaskQueue, WorkerPool
@@ -47,8 +50,13 @@ _NO_WORDS = np.zeros(0, dtype=np.uint64)
 
 @dataclass(frozen=True, slots=True)
 class CheckChunk:
-    """Check the records of a chunk; `values`: their KeyValue too, of those behind a revision; `hashes`: keep the hashes of their keys;
-    `sums`: sum up all bytes; `usage`: count them by prefix, which takes all chunks in one process."""
+    """The phase that checks the records of each chunk.
+
+    - `values` also validates the KeyValue messages after revision `values_behind`.
+    - `hashes` stores the key hashes for later phases.
+    - `sums` computes the CRC-32C of the records.
+    - `usage` counts records by prefix, which requires that one process reads all chunks.
+    """
 
     values: bool
     hashes: bool
@@ -59,14 +67,15 @@ class CheckChunk:
 
 @dataclass(frozen=True, slots=True)
 class CountLive:
-    """Count the live keys of a partition."""
+    """The phase that counts the live keys of each partition."""
 
 
 @dataclass(frozen=True, slots=True)
 class MarkDropped:
-    """Mark the records that are superseded or deleted, seen from ordinal `end`: a compaction drops those before it.
+    """The phase that marks superseded and deleted records, considering only ordinals below `end`.
 
-    `before_bump`: those that an earlier bump of the revision wrote count as superseded, because one more will follow.
+    With `before_bump`, records written by earlier revision bumps are also marked, because the next bump supersedes
+    them.
     """
 
     end: int
@@ -75,9 +84,9 @@ class MarkDropped:
 
 @dataclass(frozen=True, slots=True)
 class HashChunk:
-    """Hash the records of a chunk below ordinal `end`, but for those dropped below `compacted`.
+    """The phase that hashes the records below ordinal `end`, except for marked records below ordinal `compacted`.
 
-    `at_compaction` is the main revision whose deletion is left out; -1 for none.
+    Deletions at main revision `at_compaction` are also omitted. A value of -1 disables this.
     """
 
     end: int
@@ -91,7 +100,7 @@ PHASES: dict[str, type[Phase]] = {phase.__name__: phase for phase in (CheckChunk
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What a number of the queue came to; only what the phase asks for is filled."""
+    """The result of one task. Only the fields that apply to its phase are set."""
 
     number: int
     checksum: int = 0
@@ -100,42 +109,41 @@ class Result:
     last_revision: int = 0
     live_count: int = 0
     segment: Segment | None = None
-    """Where the hashes of the chunk's keys were put."""
+    """The location of the chunk's stored key hashes."""
     usage: Segment | None = None
-    """Where its `PrefixCount.words` were put."""
+    """The location of the stored output of `PrefixCounter.encode`."""
     overflowing: Segment | None = None
-    """Where its `Keyspace.overflowing` were put."""
+    """The location of the stored output of `Keyspace.unclaimed_overflow`."""
     is_uneven: bool = False
-    """The chunk holds branches: the tree must be walked to its end first."""
+    """Whether the chunk contains branch pages, in which case a full tree traversal is required."""
     findings: PlainFindings | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """What the check has found of each chunk: its number of records, and where the hashes of their keys are."""
+    """The record count and the location of the key hashes for each chunk."""
 
     counts: Sequence[int]
     segments: Sequence[Segment | None]
 
     @property
     def record_count(self) -> int:
-        """All records of the bucket."""
         return sum(self.counts)
 
     def bases(self) -> Ints:
-        """Return the ordinal of the first record of each chunk, and the number of all records at the end."""
+        """Return the ordinal of each chunk's first record, followed by the total record count."""
         return np.concatenate([[0], np.cumsum(self.counts, dtype=np.int64)])
 
 
 def keyspace_of(pages: Pages, bucket: Bucket, *, look_later: bool = True) -> Keyspace:
-    """Walk the tree of the bucket `key`. With `look_later` whoever reads its records may meet UnevenTree (see `tree`)."""
+    """Traverse the `key` bucket. With `defer_leaves`, reading its records may later raise UnevenTree."""
     if look_later and bucket.root != 0:
         return Keyspace(pages, walk_above_leaves(pages, bucket.root, order=RevisionKeys, where=bucket.where))
     return Keyspace(pages, leaves_of(pages, bucket, order=RevisionKeys))
 
 
 class Worker:
-    """Performs phases, in one process, on the keyspace of one file."""
+    """Runs the tasks of each phase within one process."""
 
     def __init__(
         self, keyspace: Keyspace, store: WordStore, hasher: KeyHasher, new_marks: Callable[[int], DropMarks] = DropMarks
@@ -145,38 +153,37 @@ class Worker:
         self._new_marks = new_marks
         self._hasher = hasher
         self.table = Table((), ())
-        """What the check has found; set before any other phase."""
+        """The result of the `CheckChunk` phase. It must be set before any other phase runs."""
 
     @cached_property
     def usage(self) -> PrefixCount:
-        """The records that were checked with `usage`."""
         return PrefixCount(self._keyspace)
 
     def queue_length(self, phase: Phase) -> int:
-        """Return how many numbers the queue of a phase has: chunks, or partitions of keys."""
+        """Return the number of tasks (chunks or key partitions) in a phase."""
         if isinstance(phase, CountLive | MarkDropped):
             return self._partitioning(phase).count
         return self._keyspace.chunk_count
 
     @cached_property
     def dropped(self) -> DropMarks:
-        """The marks of all records that a compaction would drop, none at first."""
+        """The bitmap of records that a compaction would drop. It is initially empty."""
         return self._new_marks(self.table.record_count)
 
     def perform(self, phase: Phase, queue: Iterable[int]) -> list[Result]:
-        """Return the results for the numbers taken from the queue."""
-        performs: dict[type[Phase], Callable[[Any, int], Result]] = {
+        """Run tasks until the queue is empty, and return their results."""
+        handlers: dict[type[Phase], Callable[[Any, int], Result]] = {
             CheckChunk: self._check,
             CountLive: self._count_live,
             MarkDropped: self._mark_dropped,
             HashChunk: self._hash,
         }
-        results = [performs[type(phase)](phase, number) for number in queue]
+        results = [handlers[type(phase)](phase, number) for number in queue]
         self._keyspace.release()
         return results
 
     def overflowing(self, checked: Result) -> tuple[Ints, Ints]:
-        """Return the leaves of a chunk that have overflow pages which are not claimed yet, and how many each has."""
+        """Return the page IDs and overflow counts of a chunk's leaves that have unclaimed overflow pages."""
         keyspace = self._keyspace
         words = self._store.read(
             checked.overflowing, otherwise=lambda: keyspace.overflowing(keyspace.spans(checked.number))
@@ -184,14 +191,14 @@ class Worker:
         return words[::2].view(np.int64), words[1::2].view(np.int64)
 
     def count_by_prefix(self, checked: Sequence[Result]) -> dict[bytes, Figures]:
-        """Return keys, old revisions and their bytes by prefix, once `MarkDropped` has seen all records."""
+        """Return the usage by key prefix. `MarkDropped` must have run over all records."""
         return self.usage.figures(
             (self._of_each_record(result.number, result.usage, self.usage.words), self.dropped.between(*ordinals))
             for result, ordinals in zip(checked, pairwise(self.table.bases().tolist()), strict=True)
         )
 
     def _partitioning(self, phase: CountLive | MarkDropped) -> Partitioning:
-        # Where hashes are not kept each partition costs a pass over all records: fewer and larger ones, then.
+        # Without stored hashes, each partition costs a pass over all records, so use fewer and larger partitions.
         is_small = isinstance(phase, MarkDropped) and None not in self.table.segments
         at_once = MARKED_AT_ONCE if is_small else COUNTED_AT_ONCE
         return Partitioning.of(self.table.record_count, at_once=at_once)
@@ -211,13 +218,15 @@ class Worker:
                 record_count += len(records)
                 last_revision = int(records.keys.main[-1]) if len(records) else last_revision
                 overflowing.append(self._keyspace.overflowing(records.spans))
-                looks_inside = phase.values and len(records) > 0 and last_revision > phase.values_behind
-                if looks_inside or phase.hashes or phase.usage:
+                validates_values = phase.values and len(records) > 0 and last_revision > phase.values_behind
+                if validates_values or phase.hashes or phase.usage:
                     keys = self._keyspace.user_keys(records)
-                    if looks_inside:
+                    if validates_values:
                         self._keyspace.check_values(records, keys, findings)
-                    hashes += [self._key_hashes(records, keys)] if phase.hashes else []
-                    usage += [self.usage.words(records, keys)] if phase.usage else []
+                    if phase.hashes:
+                        hashes.append(self._key_hashes(records, keys))
+                    if phase.usage:
+                        usage.append(self.usage.words(records, keys))
         except UnevenTree:
             return Result(chunk, is_uneven=True)
         return Result(
@@ -253,25 +262,25 @@ class Worker:
         checksum = 0
         byte_count = 0
         for records in self._keyspace.records(chunk, findings):
-            kept = self._counts_in(phase, records, base)
-            part, part_bytes = self._keyspace.checksum(records, None if kept.all() else kept)
+            included = self._counts_in(phase, records, base)
+            part, part_bytes = self._keyspace.checksum(records, None if included.all() else included)
             checksum = joined(checksum, part, part_bytes)
             byte_count += part_bytes
             base += len(records)
         return Result(chunk, checksum=checksum, byte_count=byte_count, findings=findings.to_plain())
 
     def _counts_in(self, phase: HashChunk, records: Records, base: int) -> Flags:
-        """Say for each record whether it takes part in the hash."""
+        """Return a mask of the records that contribute to HashKV."""
         ordinals = base + np.arange(len(records), dtype=np.int64)
-        kept = ordinals < phase.end
+        included = ordinals < phase.end
         if phase.compacted > base:
-            kept &= ~(self.dropped.between(base, base + len(records)) & (ordinals < phase.compacted))
+            included &= ~(self.dropped.between(base, base + len(records)) & (ordinals < phase.compacted))
         if phase.at_compaction >= 0:
-            kept &= ~((records.keys.main == phase.at_compaction) & records.keys.is_tombstone)
-        return kept
+            included &= ~((records.keys.main == phase.at_compaction) & records.keys.is_tombstone)
+        return included
 
     def _hashes(self, end: int) -> Iterator[Words]:
-        """Yield, chunk by chunk, the hashes of the records below ordinal `end`."""
+        """Yield the key hashes of the records below ordinal `end`, one chunk at a time."""
         for chunk, base in enumerate(self.table.bases()[:-1].tolist()):
             if base < end:
                 yield self._of_each_record(chunk, self.table.segments[chunk], self._key_hashes)[: end - base]
@@ -279,20 +288,25 @@ class Worker:
     def _key_hashes(self, records: Records, keys: UserKeys) -> Words:
         return self._keyspace.key_hashes(records, keys, self._hasher)
 
-    def _of_each_record(self, chunk: int, kept: Segment | None, words: Callable[[Records, UserKeys], Words]) -> Words:
-        def computed() -> Words:
+    def _of_each_record(
+        self, chunk: int, segment: Segment | None, encode: Callable[[Records, UserKeys], Words]
+    ) -> Words:
+        def recompute() -> Words:
             parts = self._keyspace.records(chunk, Findings())
-            return np.concatenate([words(records, self._keyspace.user_keys(records)) for records in parts])
+            return np.concatenate([encode(records, self._keyspace.user_keys(records)) for records in parts])
 
-        return self._store.read(kept, otherwise=computed)
+        return self._store.read(segment, otherwise=recompute)
 
 
 def _nothing() -> None:
-    """Do nothing meanwhile, and never stop."""
+    """Do nothing."""
 
 
 class SharedReader:
-    """Performs phases on the keyspace. `stop` is called before each piece of work; what it raises passes through."""
+    """Distributes the tasks of each phase between this process and the workers.
+
+    `stop` is called before each local task, and its exceptions propagate.
+    """
 
     def __init__(
         self, pages: Pages, bucket: Bucket, pool: WorkerPool, *, stop: Callable[[], object] | None = None
@@ -307,10 +321,10 @@ class SharedReader:
         self._keyspace, self._worker = self._begun(look_later=True)
 
     def check(self, phase: CheckChunk, *, findings: Findings, meanwhile: Callable[[], None] = _nothing) -> list[Result]:
-        """Check all records and return one result per chunk, in order; the findings are merged into `findings`."""
+        """Check all records, add any damage to `findings`, and return one result per chunk in order."""
         results = self.perform(phase, meanwhile=meanwhile)
         if any(result.is_uneven for result in results):
-            # No bbolt writes a tree of uneven depth: walk it to its end first, and do all of it here.
+            # bbolt never writes an unbalanced tree. Restart with a full traversal and without workers.
             self._pool.stop()
             self._pages.claimed[np.unpackbits(self._claimed_by_walk, count=self._pages.limit).view(np.bool_)] = False
             self._keyspace, self._worker = self._begun(look_later=False)
@@ -332,11 +346,11 @@ class SharedReader:
     def perform(
         self, phase: Phase, *, numbers: Sequence[int] | None = None, meanwhile: Callable[[], None] = _nothing
     ) -> list[Result]:
-        """Return one result per chunk or partition (all, or those of these numbers), in order.
+        """Run the tasks in `numbers` (by default, all tasks of the phase), and return their results in order.
 
-        `meanwhile` is done here while workers begin.
+        `meanwhile` is called in this process while the workers start on the queue.
         """
-        self._stop()  # also where workers are quicker than we are and take everything
+        self._stop()  # Check for cancellation even if the workers take every task.
         numbers = range(self._worker.queue_length(phase)) if numbers is None else numbers
         if not self._pool.has_workers:
             meanwhile()
@@ -347,62 +361,64 @@ class SharedReader:
         results = {
             result.number: result for result in self._worker.perform(phase, self._until_stopped(self._pool.queue))
         }
-        for answer in self._pool.answers():
-            results.update({fields["number"]: Result(**fields) for fields in answer})
-        unanswered = sorted(set(numbers) - results.keys())
+        for response in self._pool.answers():
+            results.update({fields["number"]: Result(**fields) for fields in response})
+        unfinished = sorted(set(numbers) - results.keys())
         results.update(
-            {result.number: result for result in self._worker.perform(phase, self._until_stopped(unanswered))}
+            {result.number: result for result in self._worker.perform(phase, self._until_stopped(unfinished))}
         )
         return [results[number] for number in numbers]
 
     def hash_up_to(self, *, end: int, compacted: int, compact_revision: int) -> list[Result]:
-        """Return, per chunk, checksum and size of the records that take part in a HashKV (`work.HashChunk`).
+        """Return the checksum and size of each chunk's contribution to HashKV (see `HashChunk`).
 
-        A chunk that takes part as a whole has been summed up in the check already.
+        If all records of a chunk contribute, the checksum from the check phase is reused.
         """
         phase = HashChunk(end=end, compacted=compacted, at_compaction=compact_revision)
         bases = self._table.bases()
         first = bases[:-1]
         last = bases[1:]
-        is_whole = last <= end
+        is_reusable = last <= end
         if compact_revision >= 0:
             before = self.records_up_to(compact_revision - 1)
             through = self.records_up_to(compact_revision)
-            is_whole &= (last <= before) | (first >= through)
+            is_reusable &= (last <= before) | (first >= through)
         if compacted:
-            for chunk, (begin, behind) in enumerate(pairwise(np.minimum(bases, compacted).tolist())):
-                is_whole[chunk] &= not self._worker.dropped.between(begin, behind).any()
-        in_part = np.flatnonzero(~is_whole & (first < end)).tolist()
-        results = [result if whole else None for result, whole in zip(self._checked, is_whole.tolist(), strict=True)]
-        for number, result in zip(in_part, self.perform(phase, numbers=in_part), strict=True):
+            for chunk, (start, stop) in enumerate(pairwise(np.minimum(bases, compacted).tolist())):
+                is_reusable[chunk] &= not self._worker.dropped.between(start, stop).any()
+        partial_chunks = np.flatnonzero(~is_reusable & (first < end)).tolist()
+        results = [
+            result if reusable else None for result, reusable in zip(self._checked, is_reusable.tolist(), strict=True)
+        ]
+        for number, result in zip(partial_chunks, self.perform(phase, numbers=partial_chunks), strict=True):
             results[number] = result
         return [result for result in results if result is not None]
 
     def count_by_prefix(self) -> dict[bytes, Figures]:
-        """Return keys, old revisions and their bytes by prefix, once `MarkDropped` has seen all records."""
+        """Return the usage by key prefix. `MarkDropped` must have run over all records."""
         return self._worker.count_by_prefix(self._checked)
 
     def living(self) -> Iterator[memoryview]:
-        """Yield the records that are not marked, the newest first, once `MarkDropped` has seen all."""
+        """Yield the live records, newest first. `MarkDropped` must have run over all records."""
         end = self._table.record_count
         for chunk in self._until_stopped(reversed(range(self._keyspace.chunk_count))):
             for records in self._keyspace.records(chunk, Findings(), backwards=True):
                 rows = np.flatnonzero(~self._worker.dropped.between(end - len(records), end))[::-1]
-                places = zip(records.value[rows].tolist(), records.elements.end[rows].tolist(), strict=True)
-                yield from (records.image.view[begin:behind] for begin, behind in places)
+                ranges = zip(records.value[rows].tolist(), records.elements.end[rows].tolist(), strict=True)
+                yield from (records.image.view[start:stop] for start, stop in ranges)
                 end -= len(records)
 
     def records_up_to(self, revision: int) -> int:
-        """Return how many records have at most this main revision: the ordinal of the first later one."""
+        """Count the records whose main revision is at most `revision`."""
         chunk = self._keyspace.chunk_before(revision) if revision >= 0 else -1
         if chunk < 0:
             return 0
         bound = np.uint64(min(revision, MAX_REVISION))
-        inside = self._keyspace.records(chunk, Findings())
-        return int(self._table.bases()[chunk]) + sum(int(np.count_nonzero(part.keys.main <= bound)) for part in inside)
+        batches = self._keyspace.records(chunk, Findings())
+        return int(self._table.bases()[chunk]) + sum(int(np.count_nonzero(part.keys.main <= bound)) for part in batches)
 
     def may_have_records_up_to(self, revision: int) -> bool:
-        """Say whether any record can have at most this main revision; may be asked before the check."""
+        """Return whether a record may exist at or before `revision`. This can be called before `check`."""
         return revision >= 0 and self._keyspace.chunk_before(revision) >= 0
 
     def _until_stopped(self, numbers: Iterable[int]) -> Iterator[int]:
@@ -411,9 +427,9 @@ class SharedReader:
             yield number
 
     def _begun(self, *, look_later: bool) -> tuple[Keyspace, Worker]:
-        """Walk the tree and get ready, the workers too where there are any."""
+        """Traverse the tree, and initialize the task runners of this process and its workers."""
         if self._bucket.root == 0:
-            self._pool.stop()  # an inline bucket is smaller than a page
+            self._pool.stop()  # An inline bucket is smaller than a page.
         image = self._pages.image
         self._pool.send(
             {
@@ -438,41 +454,46 @@ class SharedReader:
         spill = self._pool.spill
         if not self._pool.has_workers:
             return keyspace, Worker(keyspace, WordStore(spill), hasher)
-        workers = [_sharing(keyspace, hasher, spill, self._pool.marks_file, own) for own in range(len(spill.files))]
-        self._pool.fork(lambda number, requests, answers: _serve(workers[number], self._pool.queue, requests, answers))
+        workers = [
+            _sharing(keyspace, hasher, spill, self._pool.marks_file, process_index)
+            for process_index in range(len(spill.files))
+        ]
+        self._pool.fork(
+            lambda number, requests, responses: _serve(workers[number], self._pool.queue, requests, responses)
+        )
         return keyspace, workers[0]
 
 
-def _sharing(keyspace: Keyspace, hasher: KeyHasher, spill: Spill, marks_file: int, own: int) -> Worker:
-    new_marks = partial(DropMarks, file=marks_file, own=own, processes=len(spill.files))
-    return Worker(keyspace, WordStore(spill, own), hasher, new_marks)
+def _sharing(keyspace: Keyspace, hasher: KeyHasher, spill: Spill, marks_file: int, process_index: int) -> Worker:
+    create_marks = partial(DropMarks, file=marks_file, own=process_index, processes=len(spill.files))
+    return Worker(keyspace, WordStore(spill, process_index), hasher, create_marks)
 
 
 def _serve(
     worker: Worker | None,
     queue: TaskQueue,
     requests: BinaryIO,
-    answers: BinaryIO,
-    opens: Callable[[dict[str, Any]], Worker] | None = None,
+    responses: BinaryIO,
+    open_runner: Callable[[dict[str, Any]], Worker] | None = None,
 ) -> None:
-    """Answer requests until they end. Without a worker the first one says what to open."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the caller ends us; a second traceback would not help
+    """Handle requests until the end of the input. If `worker` is None, the first request must be `open`."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent stops the workers. Avoid a second traceback.
     for line in requests:
         message = json.loads(line)
-        if "open" in message and opens is not None:
-            worker = opens(message["open"])
+        if "open" in message and open_runner is not None:
+            worker = open_runner(message["open"])
         elif worker is not None and "table" in message:
             worker.table = Table(*message["table"])
         elif worker is not None:
             name, fields = message["perform"]
             results = worker.perform(PHASES[name](**fields), queue)
-            answers.write(json.dumps([asdict(result) for result in results]).encode() + b"\n")
-            answers.flush()
+            responses.write(json.dumps([asdict(result) for result in results]).encode() + b"\n")
+            responses.flush()
 
 
 def _main(number: int, file: int, queue: int, marks: int, *spill_files: int) -> None:
-    def opens(task: dict[str, Any]) -> Worker:
-        """Make the worker. Findings of its walk are the caller's to report, who has made it too."""
+    def open_runner(task: dict[str, Any]) -> Worker:
+        """Create the task runner. Traversal findings are discarded, because the parent reports the same ones."""
         source = OpenedSource("", memoryview(mmap.mmap(file, task["size"], prot=mmap.PROT_READ)), file)
         pages = Pages.of(
             Image(source.view, data_size=source.data_size),
@@ -485,8 +506,8 @@ def _main(number: int, file: int, queue: int, marks: int, *spill_files: int) -> 
         hasher = KeyHasher(bytes.fromhex(task["salt"]))
         return _sharing(keyspace, hasher, Spill(spill_files, task["most_bytes"]), marks, number)
 
-    with suppress(FileUnreadable):  # the caller reads the same again, and says so
-        _serve(None, TaskQueue(queue), sys.stdin.buffer, sys.stdout.buffer, opens)
+    with suppress(FileUnreadable):  # The parent repeats the read and reports the error.
+        _serve(None, TaskQueue(queue), sys.stdin.buffer, sys.stdout.buffer, open_runner)
 
 
 if __name__ == "__main__":

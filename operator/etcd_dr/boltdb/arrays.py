@@ -1,0 +1,61 @@
+"""Array types and vectorized access to the bytes of a database."""
+
+from __future__ import annotations
+
+import numpy as np
+from numpy.typing import NDArray
+
+Ints = NDArray[np.int64]
+Words = NDArray[np.uint64]
+Flags = NDArray[np.bool_]
+Bytes = NDArray[np.uint8]
+
+
+class Image:
+    """A database buffer that supports reading from many offsets at once."""
+
+    def __init__(self, view: memoryview, *, data_size: int) -> None:
+        self.view = view
+        self.size = len(view)
+        self.data_size = data_size
+        """The size in bytes, excluding the trailer."""
+        self._pieces: dict[int, NDArray[np.void]] = {}
+
+    def pieces(self, offsets: Ints, width: int) -> Bytes:
+        """Return a new array with one row of `width` bytes for each offset.
+
+        Bytes past the end of the buffer read as zeros. This is only a safeguard, and callers must check page bounds.
+        """
+        last = self.size - width
+        if len(offsets) == 0 or last < 0 or int(offsets.max()) > last:
+            return self._pieces_at_the_end(offsets, width)
+        return self._overlapping(width)[offsets].view(np.uint8).reshape(-1, width)
+
+    def gather_aligned(self, offsets: Ints, width: int) -> Bytes:
+        """Return one row of `width` bytes for each offset, several times faster than `gather`.
+
+        Every offset must be a multiple of `width`, and every row must be within the buffer.
+        """
+        rows = np.frombuffer(self.view, dtype=f"V{width}", count=self.size // width)
+        return rows.take(offsets // width).view(np.uint8).reshape(-1, width)
+
+    def _overlapping(self, width: int) -> NDArray[np.void]:
+        """Return a zero-copy view whose item `i` is the `width` bytes at offset `i`."""
+        if width not in self._pieces:
+            if len(self._pieces) > 64:
+                self._pieces.clear()
+            self._pieces[width] = np.ndarray(
+                (self.size - width + 1,), dtype=f"V{width}", buffer=self.view, strides=(1,)
+            )
+        return self._pieces[width]
+
+    def _pieces_at_the_end(self, offsets: Ints, width: int) -> Bytes:
+        rows = np.zeros((len(offsets), width), dtype=np.uint8)
+        last = self.size - width
+        inner = offsets <= last
+        if last >= 0 and inner.any():
+            rows[inner] = self._overlapping(width)[offsets[inner]].view(np.uint8).reshape(-1, width)
+        for row in np.flatnonzero(~inner).tolist():
+            tail = self.view[int(offsets[row]) : self.size]
+            rows[row, : len(tail)] = np.frombuffer(tail, dtype=np.uint8)
+        return rows

@@ -1,0 +1,75 @@
+"""Compute CRC-32C checksums, and combine the checksums of adjacent byte ranges."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from importlib.machinery import PathFinder
+from importlib.util import find_spec, module_from_spec
+
+_CASTAGNOLI = 0x82F63B78
+_ONE = 1 << 31
+_BYTE = 1 << 23
+"""x^8 in reflected bit order."""
+
+
+def _extension() -> Callable[..., int]:
+    """Load `crc32c` directly from its extension module.
+
+    Importing the package loads importlib.metadata and much of the email package to read its version. That accounts for
+    a fifth of each worker's startup time.
+    """
+    package = find_spec("crc32c")
+    locations = package.submodule_search_locations if package is not None else None
+    spec = PathFinder.find_spec("_crc32c", locations)
+    if spec is None or spec.loader is None:
+        from crc32c import crc32c as function  # noqa: PLC0415 - slower fallback for other builds of crc32c
+
+        return function
+    module = module_from_spec(spec)
+    spec.loader.exec_module(module)
+    extension: Callable[..., int] = module.crc32c
+    return extension
+
+
+crc32c = _extension()
+
+
+def joined(first: int, second: int, second_bytes: int) -> int:
+    """Return the CRC-32C of A + B, given the checksums of A and B and the length of B.
+
+    The first checksum is multiplied by x^(8 * len(B)) modulo the Castagnoli polynomial, so no data is read again.
+    """
+    return multiplied(first, _shift(second_bytes)) ^ second
+
+
+def multiplied(left: int, right: int) -> int:
+    """Multiply two polynomials in reflected bit order, modulo the Castagnoli polynomial."""
+    product = 0
+    for position in range(31, -1, -1):
+        if left >> position & 1:
+            product ^= right
+        right = right >> 1 ^ (_CASTAGNOLI if right & 1 else 0)
+    return product
+
+
+def _shift(length_bytes: int) -> int:
+    """Return x^(8 * length_bytes), using one cached factor for each byte of the length."""
+    factor = _ONE
+    position = 0
+    while length_bytes:
+        if length_bytes & 0xFF:
+            factor = multiplied(factor, _power(position, length_bytes & 0xFF))
+        length_bytes >>= 8
+        position += 1
+    return factor
+
+
+@cache
+def _power(position: int, digit: int) -> int:
+    """Return x^(8 * digit * 256^position)."""
+    if digit == 1:
+        return _BYTE if position == 0 else multiplied(_power(position - 1, 255), _power(position - 1, 1))
+    half = _power(position, digit // 2)
+    squared = multiplied(half, half)
+    return multiplied(squared, _power(position, 1)) if digit % 2 else squared

@@ -1,0 +1,107 @@
+"""Collect the problems found in a database file, in bounded memory."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from etcd_dr.domain.database import Damage, DamageSeverity
+
+if TYPE_CHECKING:  # Keep numpy from loading before the worker pool is prepared.
+    from etcd_dr.boltdb.arrays import Ints
+
+MAX_ERRORS = 150
+MAX_WARNINGS = 50
+_MAX_PER_CODE = 25
+_LIMITS = {DamageSeverity.ERROR: MAX_ERRORS, DamageSeverity.WARNING: MAX_WARNINGS}
+PlainFindings = tuple[list[tuple[str, str, str, str]], list[int], bool]
+"""Findings serialized for another process: the listed findings, the totals by severity, and `is_incomplete`."""
+
+
+class Findings:
+    """Collects findings in order of discovery. Findings beyond the limits are counted but not listed.
+
+    Each severity and each code has its own limit, so that many findings of one kind cannot hide another kind.
+    """
+
+    def __init__(self) -> None:
+        self._found: list[Damage] = []
+        self._seen = {DamageSeverity.ERROR: 0, DamageSeverity.WARNING: 0}
+        self._listed: Counter[str] = Counter()
+        self.is_incomplete = False
+
+    def lost(self, code: str, where: str, detail: str) -> None:
+        """Report an error that makes records unreadable. No database status can be computed afterward."""
+        self.is_incomplete = True
+        self.error(code, where, detail)
+
+    def error(self, code: str, where: str, detail: str) -> None:
+        """Report an error that leaves all records readable."""
+        self.add(Damage(code, where, detail))
+
+    def warning(self, code: str, where: str, detail: str) -> None:
+        """Report an anomaly that does not affect the data."""
+        self.add(Damage(code, where, detail, DamageSeverity.WARNING))
+
+    def add(self, finding: Damage) -> None:
+        """Count a finding, and list it if the limits allow."""
+        self._seen[finding.severity] += 1
+        if self._listed[finding.severity] < _LIMITS[finding.severity] and self._listed[finding.code] < _MAX_PER_CODE:
+            self._listed.update((finding.severity, finding.code))
+            self._found.append(finding)
+
+    def sample(self, indices: Ints) -> list[int]:
+        """Return as many indexes as can be listed for one code, and count the rest as suppressed errors."""
+        self.suppress(errors=max(0, len(indices) - _MAX_PER_CODE), warnings=0)
+        return list(map(int, indices[:_MAX_PER_CODE]))
+
+    def suppress(self, *, errors: int, warnings: int) -> None:
+        """Count findings without listing them."""
+        self._seen[DamageSeverity.ERROR] += errors
+        self._seen[DamageSeverity.WARNING] += warnings
+
+    def merge(self, other: Findings) -> None:
+        """Append the findings and counts of another collector."""
+        for finding in other.listed:
+            self.add(finding)
+        listed_errors = sum(finding.is_error for finding in other.listed)
+        self.suppress(
+            errors=other.error_count - listed_errors,
+            warnings=other._seen[DamageSeverity.WARNING] - (len(other.listed) - listed_errors),
+        )
+        self.is_incomplete |= other.is_incomplete
+
+    @property
+    def listed(self) -> tuple[Damage, ...]:
+        return tuple(self._found)
+
+    @property
+    def error_count(self) -> int:
+        """The number of errors, including suppressed errors."""
+        return self._seen[DamageSeverity.ERROR]
+
+    @property
+    def suppressed_count(self) -> int:
+        """The number of findings that were counted but not listed."""
+        return sum(self._seen.values()) - len(self._found)
+
+    def to_plain(self) -> PlainFindings:
+        """Convert the findings to JSON-serializable values."""
+        listed = [(finding.code, finding.where, finding.detail, finding.severity.value) for finding in self._found]
+        return listed, list(self._seen.values()), self.is_incomplete
+
+    @classmethod
+    def from_plain(cls, plain: PlainFindings) -> Findings:
+        """Restore findings from the output of `to_plain`."""
+        findings = cls()
+        listed, totals, findings.is_incomplete = plain
+        findings._found = [Damage(code, where, detail, DamageSeverity(value)) for code, where, detail, value in listed]
+        findings._seen = dict(zip(DamageSeverity, totals, strict=True))
+        return findings
+
+
+def shown(raw: bytes | memoryview, *, limit: int = 40) -> str:
+    """Format untrusted bytes as quoted, escaped text, truncated to `limit` bytes."""
+    head = bytes(raw[:limit])
+    text = "".join(chr(byte) if 0x20 <= byte < 0x7F and byte not in b"\\'" else f"\\x{byte:02x}" for byte in head)
+    return f"'{text}'" if len(raw) <= limit else f"'{text}'... ({len(raw)} bytes)"

@@ -1,0 +1,147 @@
+"""Arrays of bbolt keys that support vectorized comparison."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Self
+
+import numpy as np
+from numpy.typing import NDArray
+
+from etcd_dr.boltdb.arrays import Bytes, Flags, Image, Ints, Words
+from etcd_dr.boltdb.findings import shown
+from etcd_dr.boltdb.keyvalue import HEAD_BYTES
+
+REVISION_KEY = 17
+TOMBSTONE_KEY = 18
+_REVISION = np.dtype(
+    {
+        "names": ["main", "separator", "sub", "mark"],
+        "formats": [">u8", "u1", ">u8", "u1"],
+        "offsets": [0, 8, 9, 17],
+        "itemsize": HEAD_BYTES,
+    }
+)
+
+
+class RevisionKeys:
+    """An array of revision keys, each decoded into two integers for fast comparison.
+
+    A key consists of a main revision, a sub revision and an optional deletion marker. The integers of a malformed key
+    are meaningless, but safe to compare.
+    """
+
+    def __init__(self, main: Words, marked_sub: Words, wrong: Flags | None = None) -> None:
+        self.main = main
+        self.marked_sub = marked_sub
+        """Twice the sub revision, plus one for a deletion. This preserves the byte order of the keys."""
+        self._wrong = wrong
+
+    @classmethod
+    def read(cls, image: Image, start: Ints, size: Ints) -> Self:
+        """Decode the keys at the given offsets. Each key must be within its page."""
+        return cls.of_heads(image.pieces(start, HEAD_BYTES), size)
+
+    @classmethod
+    def of_heads(cls, heads: Bytes, size: Ints) -> Self:
+        """Decode keys from the first `HEAD_BYTES` bytes of each record."""
+        fields = heads.reshape(-1).view(_REVISION)
+        main = fields["main"].astype(np.uint64)
+        sub = fields["sub"].astype(np.uint64)
+        malformed: Flags = (main | sub).view(np.int64) < 0
+        malformed |= fields["separator"] != ord("_")
+        unmarked = size == REVISION_KEY
+        sub <<= np.uint64(1)
+        if not unmarked.all():
+            marked = size == TOMBSTONE_KEY
+            malformed |= ~(unmarked | (marked & (fields["mark"] == ord("t"))))
+            sub |= marked
+        return cls(main, sub, malformed)
+
+    @classmethod
+    def lowest(cls) -> Self:
+        """Return an array that contains only the smallest possible key."""
+        return cls(np.zeros(1, dtype=np.uint64), np.zeros(1, dtype=np.uint64))
+
+    @classmethod
+    def concatenate(cls, parts: Sequence[Self]) -> Self:
+        return cls(np.concatenate([part.main for part in parts]), np.concatenate([part.marked_sub for part in parts]))
+
+    def __len__(self) -> int:
+        return len(self.main)
+
+    def take(self, index: Ints | Flags | slice) -> Self:
+        return type(self)(self.main[index], self.marked_sub[index])
+
+    def put(self, mask: Flags, keys: Self) -> None:
+        """Replace the keys selected by `mask` in place."""
+        self.main[mask] = keys.main
+        self.marked_sub[mask] = keys.marked_sub
+
+    def sorts_before(self, other: Self) -> Flags:
+        """Return the elementwise result of `self < other`."""
+        is_before: Flags = (self.main == other.main) & (self.marked_sub < other.marked_sub)
+        is_before |= self.main < other.main
+        return is_before
+
+    def malformed(self) -> Flags:
+        """Return a mask of the keys that are not valid revisions."""
+        return np.zeros(len(self.main), dtype=np.bool_) if self._wrong is None else self._wrong
+
+    @property
+    def is_tombstone(self) -> Flags:
+        """A mask of the keys that mark a deletion."""
+        return (self.marked_sub & np.uint64(1)).astype(np.bool_)
+
+    def text(self, index: int) -> str:
+        """Format one key for use in a finding."""
+        marked_sub = int(self.marked_sub[index])
+        return f"revision {int(self.main[index])}_{marked_sub >> 1}{'t' if marked_sub & 1 else ''}"
+
+
+class ByteKeys:
+    """An array of arbitrary byte-string keys, with the same interface as `RevisionKeys`."""
+
+    def __init__(self, values: NDArray[np.object_]) -> None:
+        self.values = values
+
+    @classmethod
+    def of(cls, keys: list[bytes]) -> Self:
+        values = np.empty(len(keys), dtype=object)
+        values[:] = keys
+        return cls(values)
+
+    @classmethod
+    def read(cls, image: Image, start: Ints, size: Ints) -> Self:
+        return cls.of(
+            [
+                bytes(image.view[offset : offset + length])
+                for offset, length in zip(start.tolist(), size.tolist(), strict=True)
+            ]
+        )
+
+    @classmethod
+    def lowest(cls) -> Self:
+        return cls.of([b""])
+
+    @classmethod
+    def concatenate(cls, parts: Sequence[Self]) -> Self:
+        return cls(np.concatenate([part.values for part in parts]))
+
+    def __len__(self) -> int:
+        return len(self.values)
+
+    def take(self, index: Ints | Flags | slice) -> Self:
+        return type(self)(self.values[index])
+
+    def put(self, mask: Flags, keys: Self) -> None:
+        self.values[mask] = keys.values
+
+    def sorts_before(self, other: Self) -> Flags:
+        return np.asarray(self.values < other.values, dtype=np.bool_)
+
+    def malformed(self) -> Flags:
+        return np.zeros(len(self.values), dtype=np.bool_)
+
+    def text(self, index: int) -> str:
+        return shown(self.values[index])
