@@ -199,7 +199,7 @@ def _recorded_status(changes: KnownChanges, age: timedelta, objective: timedelta
 
 def _snapshot_takes(catalogue: Catalogue) -> timedelta:
     """Return how long a snapshot takes from its first byte until it is proven: the median of the newest ones."""
-    telling = [s.manifest for s in catalogue.snapshots if s.summary.source_kind != "import"][-_RECENT:]
+    telling = [s.summary for s in catalogue.snapshots if s.summary.source_kind != "import"][-_RECENT:]
     seconds = [max((m.finished_at - m.taken_at).total_seconds(), 0.0) for m in telling]
     return timedelta(seconds=median(seconds)) if seconds else timedelta(0)
 
