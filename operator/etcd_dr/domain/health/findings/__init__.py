@@ -1,9 +1,28 @@
-"""Everything that etcd-dr finds wrong: with an etcd cluster, with nodes over ssh, with Talos nodes.
+"""The rules that produce findings for `health`, `doctor`, `upgrade check` and the operator.
 
-- A rule is a pure function from what was seen to findings, with its codes in its decorator (rule.py). A file holds one
-  subject, whatever is asked about it: what etcd says of a certificate stands beside what its node says.
-- To add a rule, write it into the file of its subject, and its test beside the others'. `doctor --explain` knows its
-  codes at once; `python -m tools.findings_page` writes docs/reference/findings.md anew.
-- Codes are stable: notifications, dashboards and scripts go by them.
-- Causes that etcd names in its own log are one table (domain/health/log_causes.py).
+Each rule module covers one topic, such as certificates or disks, on all platforms. A rule is a pure function that
+yields a `RuleMatch` for each problem. Declare it with a decorator from rule.py, and pass one `FindingCode` for each
+code that it can report:
+
+    @rule.member(FindingCode("member.example", "warning", "The symptom.", "The remedy."))
+    def example(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
+        if status.errors:
+            yield RuleMatch("the member reports errors", "Check the member's log.")
+
+The decorator replaces the function with a `Rule`. It determines the function's arguments and the rule's subject, which
+is the type of input that the rule applies to. evaluation.py finds rules by scanning the modules in `_RULE_MODULES` for
+`Rule` objects at import time. Rules run in module order, and then in definition order. Upgrade rules are the exception:
+they use `@upgrade_rule` and are listed explicitly in `upgrades.ORDERED_RULES`.
+
+To add a rule:
+
+1. Define it at the top level of the module for its topic.
+2. Make sure that `_RULE_MODULES` lists the module under the rule's subject. For an upgrade rule, add the rule to
+   `upgrades.ORDERED_RULES` instead.
+3. Add a test case in tests/unit/domain/health/findings, or in tests/unit/domain/upgrades for an upgrade rule.
+4. Run `python -m tools.findings_page` to regenerate docs/reference/findings.md. `doctor --explain` picks up the new
+   codes automatically.
+
+To recognize another message in the etcd log, add it to the table in domain/health/log_causes.py instead. Never rename a
+code, because notifications, dashboards and scripts depend on it.
 """

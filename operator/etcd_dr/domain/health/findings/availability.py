@@ -1,12 +1,6 @@
-"""Rules on whether this is one cluster that takes reads and writes, and whether its members have the same data.
+"""Rules for quorum, leadership, cluster identity, alarms and data divergence.
 
-- The verdict on quorum is that of domain/members/quorum.py. Talos' nodes tell more where no member answers.
-- Equal applied index with different revisions is divergence (etcd#13766). etcd reads the two numbers one after the
-  other, so this counts for readings that held still (`is_settled`). While writes go on, a member that has more
-  revisions than the entries between the two explain differs as surely (`revisions_of_its_own`). Only a second round
-  makes it certain.
-- Different HashKV at equal revision and compact revision is divergence at once. Hashes are not asked for here, since
-  asking holds a member up; they come with the snapshots' proofs.
+The quorum status comes from domain/members/quorum.py.
 """
 
 from __future__ import annotations
@@ -16,7 +10,6 @@ from collections.abc import Iterator
 from itertools import combinations
 
 from etcd_dr.domain.cluster import MemberStatus, id_text
-from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.findings import Code, EvidenceValue, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, told
@@ -46,42 +39,49 @@ _LOST = Code(
 
 
 @rule.cluster(_LOST)
-def lost(seen: ClusterRound) -> Iterator[Found]:
-    if seen.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
-        silent = sorted(row.label for row in seen.view.listed if not row.member.is_learner and row.seen is None)
-        bring_back = (
+def lost(check: ClusterRound) -> Iterator[Found]:
+    if check.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
+        unreachable = sorted(row.label for row in check.view.listed if not row.member.is_learner and row.seen is None)
+        advice = (
             "Bring the only voting member back online with its data."
-            if seen.quorum.voters == 1
+            if check.quorum.voters == 1
             else "Bring the voting members back online with their data."
         )
-        look = seen.commands.see_the_process()
+        inspect_command = check.commands.see_the_process()
         next_step = hint(
-            f"{bring_back} Acknowledged writes are safe as long as the data directories are intact. Check etcd on "
+            f"{advice} Acknowledged writes are safe as long as the data directories are intact. Check etcd on "
             "each unreachable node:",
-            ShellCommand(look),
+            ShellCommand(inspect_command),
             _ASSESS,
         )
-        if may_be_electing(seen.view):
+        if may_be_electing(check.view):
             next_step = hint(
                 "Do not restore. Enough voting members are running. The cause is a leader election, a slow disk, or "
                 "a network failure between the members. Check again in a moment:",
                 ShellCommand("etcd-dr health"),
                 "If the problem persists, search the members' logs for 'lost leader' and 'took too long':",
-                ShellCommand(look),
+                ShellCommand(inspect_command),
             )
-        evidence = _counts(seen.quorum) | {"silent_voters": listing(silent)}
-        yield Found(f"quorum is lost, possibly only temporarily: {seen.quorum.reason}", next_step, evidence=evidence)
+        evidence = _counts(check.quorum) | {"silent_voters": listing(unreachable)}
+        yield Found(f"quorum is lost, possibly only temporarily: {check.quorum.reason}", next_step, evidence=evidence)
 
 
 @rule.talos(_LOST)
-def lost_by_the_nodes(seen: TalosObservation) -> Iterator[Found]:
-    """Where no member answers, the nodes tell whether any of them runs."""
-    if seen.has_quorum is not False or seen.quorum is None or seen.quorum.verdict is not QuorumVerdict.CANNOT_TELL:
+def lost_by_the_nodes(observation: TalosObservation) -> Iterator[Found]:
+    """Detect quorum loss from the state of the Talos etcd services if the health check was inconclusive."""
+    if (
+        observation.has_quorum is not False
+        or observation.quorum is None
+        or observation.quorum.verdict is not QuorumVerdict.CANNOT_TELL
+    ):
         return
-    states = {node.host: service.state for node in seen.control_planes if (service := node.service("etcd")) is not None}
+    states = {
+        node.host: service.state for node in observation.control_planes if (service := node.service("etcd")) is not None
+    }
     running = sum(state == "Running" for state in states.values())
     yield Found(
-        f"quorum is lost: etcd is running on {running} of {count(len(seen.control_planes), 'control-plane node')}",
+        f"quorum is lost: etcd is running on {running} of "
+        f"{count(len(observation.control_planes), 'control-plane node')}",
         hint(
             "Check each node's findings for the cause. No data is lost as long as the nodes' disks are intact.",
             _ASSESS,
@@ -98,12 +98,12 @@ def lost_by_the_nodes(seen: TalosObservation) -> Iterator[Found]:
         "Follow the next step in the health report. In most cases, you need to inspect the nodes.",
     )
 )
-def unknown(seen: ClusterRound) -> Iterator[Found]:
-    if seen.quorum.verdict is QuorumVerdict.CANNOT_TELL:
+def unknown(check: ClusterRound) -> Iterator[Found]:
+    if check.quorum.verdict is QuorumVerdict.CANNOT_TELL:
         yield Found(
-            f"cannot determine from this machine whether the cluster has quorum: {seen.quorum.reason}",
-            seen.quorum.would_tell,
-            evidence=_counts(seen.quorum),
+            f"cannot determine from this machine whether the cluster has quorum: {check.quorum.reason}",
+            check.quorum.would_tell,
+            evidence=_counts(check.quorum),
         )
 
 
@@ -116,9 +116,9 @@ def unknown(seen: ClusterRound) -> Iterator[Found]:
         "Take a snapshot now, then bring the missing voting member back online.",
     )
 )
-def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
-    quorum = seen.quorum
-    add = seen.commands.add_member()
+def no_tolerance(check: ClusterRound) -> Iterator[Found]:
+    quorum = check.quorum
+    add_member_hint = check.commands.add_member()
     if quorum.verdict is not QuorumVerdict.HELD_WITHOUT_TOLERANCE:
         return
     summary = f"the cluster will lose quorum if one more voting member fails: {quorum.reason}"
@@ -133,10 +133,12 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
             "Take snapshots frequently:",
             ShellCommand("etcd-dr snapshot save"),
             "If the data is important, add two more members.",
-            add,
+            add_member_hint,
         )
     elif quorum.agreeing == quorum.voters:
-        next_step = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save"), "Then add another member.", add)
+        next_step = hint(
+            "Take a snapshot now:", ShellCommand("etcd-dr snapshot save"), "Then add another member.", add_member_hint
+        )
     severity = Severity.INFO if quorum.voters == 1 else None
     yield Found(summary, next_step, evidence=_counts(quorum), severity=severity)
 
@@ -149,20 +151,20 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
         "Check the network between this machine and the members.",
     )
 )
-def view_partial(seen: ClusterRound) -> Iterator[Found]:
-    quorum = seen.quorum
-    out_of_reach = sum(row.is_out_of_reach for row in seen.view.listed)
-    if seen.view.members is None and any(endpoint.is_proxy for endpoint in seen.view.answering):
-        return  # endpoint.proxy reports the cause
+def view_partial(check: ClusterRound) -> Iterator[Found]:
+    quorum = check.quorum
+    out_of_reach = sum(row.is_out_of_reach for row in check.view.listed)
+    if check.view.members is None and any(endpoint.is_proxy for endpoint in check.view.answering):
+        return  # Reported as `endpoint.proxy`.
     if quorum.view_is_partial and (quorum.needed is None or quorum.answering + out_of_reach < quorum.needed):
         yield Found(
-            f"the cluster has quorum, but not all members are visible from this machine: {seen.quorum.reason}",
+            f"the cluster has quorum, but not all members are visible from this machine: {check.quorum.reason}",
             hint(
                 "Check the network between this machine and the members, or run this command from a host that can "
                 "reach them:",
                 ShellCommand("etcd-dr members"),
             ),
-            evidence=_counts(seen.quorum),
+            evidence=_counts(check.quorum),
         )
 
 
@@ -174,24 +176,33 @@ def view_partial(seen: ClusterRound) -> Iterator[Found]:
         "Add or remove one member.",
     )
 )
-def even_voters(seen: ClusterRound) -> Iterator[Found]:
-    voters = seen.quorum.voters or 0
-    if voters and voters % 2 == 0 and seen.quorum.verdict.is_held:  # without it none can be added or removed
+def even_voters(check: ClusterRound) -> Iterator[Found]:
+    voters = check.quorum.voters or 0
+    if voters and voters % 2 == 0 and check.quorum.verdict.is_held:  # Membership changes require quorum.
         yield Found(
             f"the cluster has an even number of voting members ({voters}), which adds a point of failure but no "
             "fault tolerance",
-            hint("Add or remove one member. A new member starts as a learner.", seen.commands.add_member()),
+            hint("Add or remove one member. A new member starts as a learner.", check.commands.add_member()),
             evidence={"voters": voters},
         )
 
 
 def _counts(quorum: Quorum) -> dict[str, EvidenceValue]:
-    return chosen_document(quorum, "voters needed answering agreeing tolerance")
+    return {
+        "voters": quorum.voters,
+        "needed": quorum.needed,
+        "answering": quorum.answering,
+        "agreeing": quorum.agreeing,
+        "tolerance": quorum.tolerance,
+    }
 
 
-def _who_elect(seen: ClusterRound) -> list[MemberStatus]:
-    """Return the statuses that tell of a leader: a learner holds no elections, and names the last one for ever."""
-    return [status for _, status in seen.view.statuses if not status.is_learner]
+def _who_elect(check: ClusterRound) -> list[MemberStatus]:
+    """Return the statuses of the voting members.
+
+    Learners are excluded because they never start an election, so they keep reporting the last leader indefinitely.
+    """
+    return [status for _, status in check.view.statuses if not status.is_learner]
 
 
 @rule.cluster(
@@ -203,17 +214,17 @@ def _who_elect(seen: ClusterRound) -> list[MemberStatus]:
         may_pass=True,
     )
 )
-def no_leader(seen: ClusterRound) -> Iterator[Found]:
-    voters = _who_elect(seen)
+def no_leader(check: ClusterRound) -> Iterator[Found]:
+    voters = _who_elect(check)
     if voters and not any(status.leader_id for status in voters):
         yield Found(
             "no responding member has a leader, so writes and linearizable reads fail",
             hint(
                 "If this lasts longer than a few seconds, find out why the members cannot reach each other. Check "
                 "the network, the peer certificates, the clocks and the etcd logs:",
-                ShellCommand(seen.commands.see_the_process()),
+                ShellCommand(check.commands.see_the_process()),
             ),
-            evidence={"answering": listing(seen.view.label(status.member_id) for status in voters)},
+            evidence={"answering": listing(check.view.label(status.member_id) for status in voters)},
         )
 
 
@@ -226,11 +237,11 @@ def no_leader(seen: ClusterRound) -> Iterator[Found]:
         may_pass=True,
     )
 )
-def several_leaders(seen: ClusterRound) -> Iterator[Found]:
-    terms = {status.leader_id: status.raft_term for status in _who_elect(seen) if status.leader_id}
+def several_leaders(check: ClusterRound) -> Iterator[Found]:
+    terms = {status.leader_id: status.raft_term for status in _who_elect(check) if status.leader_id}
     if len(terms) < 2:
         return
-    all_terms = {status.raft_term for status in _who_elect(seen) if status.leader_id}
+    all_terms = {status.raft_term for status in _who_elect(check) if status.leader_id}
     yield Found(
         "the members report different leaders",
         hint(
@@ -238,7 +249,7 @@ def several_leaders(seen: ClusterRound) -> Iterator[Found]:
             "members again:",
             ShellCommand("etcd-dr members"),
         ),
-        evidence={"leaders": listing(map(seen.view.label, sorted(terms))), "terms": listing(sorted(all_terms))},
+        evidence={"leaders": listing(map(check.view.label, sorted(terms))), "terms": listing(sorted(all_terms))},
         severity=Severity.CRITICAL if len(all_terms) == 1 else Severity.WARNING,
     )
 
@@ -252,14 +263,14 @@ def several_leaders(seen: ClusterRound) -> Iterator[Found]:
         may_pass=True,
     )
 )
-def isolated(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
-    if not status.leader_id and any(other.leader_id for other in _who_elect(seen)):
+def isolated(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+    if not status.leader_id and any(other.leader_id for other in _who_elect(check)):
         yield Found(
             "the member responds but reports no leader, although other members have a leader",
             hint(
                 "Check the network and the peer certificates between this member and the others. To show the "
                 "member's status, run:",
-                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
+                ShellCommand(check.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
             ),
             evidence={"raft_term": status.raft_term, "errors": listing(status.errors)},
         )
@@ -273,9 +284,9 @@ def isolated(seen: ClusterRound, endpoint: EndpointObservation, status: MemberSt
         "Check for slow disks, missed heartbeats and network problems.",
     )
 )
-def leader_changes(seen: ClusterRound) -> Iterator[Found]:
-    changes = max((_changes_seen_by(seen, endpoint) for endpoint in seen.view.answering), default=0)
-    if changes >= seen.thresholds.leader_changes_per_hour:
+def leader_changes(check: ClusterRound) -> Iterator[Found]:
+    changes = max((_changes_seen_by(check, endpoint) for endpoint in check.view.answering), default=0)
+    if changes >= check.thresholds.leader_changes_per_hour:
         yield Found(
             f"the leader changed {count(round(changes), 'time')} within an hour",
             hint(
@@ -283,23 +294,25 @@ def leader_changes(seen: ClusterRound) -> Iterator[Found]:
                 "full report:",
                 ShellCommand("etcd-dr health -o json"),
                 "Then check the leader's log:",
-                ShellCommand(seen.commands.see_the_process()),
+                ShellCommand(check.commands.see_the_process()),
             ),
             evidence={"changes": changes, "window_seconds": _HOUR},
         )
 
 
-def _changes_seen_by(seen: ClusterRound, endpoint: EndpointObservation) -> float:
-    """Return the changes of the last hour: by the member's own counter, else by how far its term
-    moved; 0: not known."""
-    found = seen.oldest_within(endpoint, _HOUR)
-    if found is None:
+def _changes_seen_by(check: ClusterRound, endpoint: EndpointObservation) -> float:
+    """Return the number of leader changes that the member saw in the last hour, or 0 if it is unknown.
+
+    If the member's metrics are unavailable, the increase in its raft term is used instead.
+    """
+    oldest = check.oldest_within(endpoint, _HOUR)
+    if oldest is None:
         return 0
-    earlier = found[1]
-    before = found[1].http.metrics.value
+    _, earlier = oldest
+    before = earlier.http.metrics.value
     now = endpoint.http.metrics.value
-    counted = increase(now.leader_changes, before.leader_changes) if now and before else None
-    return float(status_of(endpoint).raft_term - status_of(earlier).raft_term) if counted is None else counted
+    changes = increase(now.leader_changes, before.leader_changes) if now and before else None
+    return float(status_of(endpoint).raft_term - status_of(earlier).raft_term) if changes is None else changes
 
 
 @rule.cluster(
@@ -310,8 +323,8 @@ def _changes_seen_by(seen: ClusterRound, endpoint: EndpointObservation) -> float
         "Stop writing through these endpoints until you know which cluster is the correct one.",
     )
 )
-def several_ids(seen: ClusterRound) -> Iterator[Found]:
-    ids = seen.view.cluster_ids
+def several_ids(check: ClusterRound) -> Iterator[Found]:
+    ids = check.view.cluster_ids
     if len(ids) > 1:
         yield Found(
             f"the endpoints belong to {len(ids)} different clusters",
@@ -320,7 +333,7 @@ def several_ids(seen: ClusterRound) -> Iterator[Found]:
                 "endpoints until you know which cluster is the correct one. Compare the members:",
                 ShellCommand("etcd-dr members"),
             ),
-            evidence={"cluster_ids": listing(map(id_text, ids)), "is_clear": seen.view.is_certain},
+            evidence={"cluster_ids": listing(map(id_text, ids)), "is_clear": check.view.is_certain},
         )
 
 
@@ -333,16 +346,16 @@ def several_ids(seen: ClusterRound) -> Iterator[Found]:
         "cluster name or prefix.",
     )
 )
-def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
-    facts = seen.snapshots
-    cluster_id = seen.view.cluster_id
+def unexpected_id(check: ClusterRound) -> Iterator[Found]:
+    facts = check.snapshots
+    cluster_id = check.view.cluster_id
     if facts is None or cluster_id is None:
         return
-    known = facts.marker_cluster_ids
+    known_ids = facts.marker_cluster_ids
     newest = facts.newest
-    # On Talos its authority stands for the cluster's id. Where only that changed, the next snapshot notes it.
-    is_ours = seen.commands.has_machine_api and newest is not None and seen.has_members_of(newest)
-    if known and cluster_id not in known and not is_ours:
+    # On Talos, the cluster ID is derived from the CA. If only the CA changed, the next snapshot records the new ID.
+    has_same_members = check.commands.has_machine_api and newest is not None and check.has_members_of(newest)
+    if known_ids and cluster_id not in known_ids and not has_same_members:
         yield Found(
             "the cluster ID differs from the cluster ID recorded in the store",
             hint(
@@ -355,7 +368,7 @@ def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
             ),
             evidence={
                 "cluster_id": id_text(cluster_id),
-                "expected": listing(map(id_text, known)),
+                "expected": listing(map(id_text, known_ids)),
                 "store": facts.store,
             },
         )
@@ -369,26 +382,29 @@ def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
         "Remove the endpoint from the configuration, or replace the member that was started separately.",
     )
 )
-def foreign(seen: ClusterRound) -> Iterator[Found]:
-    """Named only where it is clear which one is foreign: with two clusters of equal size it is not."""
-    if seen.view.cluster_id is None or not seen.view.is_certain:
+def foreign(check: ClusterRound) -> Iterator[Found]:
+    """Report endpoints that belong to another cluster.
+
+    The rule reports nothing if the correct cluster is ambiguous, for example if two clusters have the same size.
+    """
+    if check.view.cluster_id is None or not check.view.is_certain:
         return
-    for endpoint in seen.view.foreign:
+    for endpoint in check.view.foreign:
         cluster_id = status_of(endpoint).cluster_id
         yield Found(
             (
                 "the member has formed a separate cluster with the same cluster ID after losing its data or "
                 "starting with --force-new-cluster"
             )
-            if cluster_id == seen.view.cluster_id
+            if cluster_id == check.view.cluster_id
             else "the endpoint belongs to a different cluster",
             hint(
                 "Remove the endpoint from the configuration, or replace the member. To replace it, remove it from "
                 "the cluster, move its data directory aside, and add it again. To show its member list, run:",
-                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
+                ShellCommand(check.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
             ),
             member=endpoint.endpoint,
-            evidence={"cluster_id": id_text(cluster_id), "expected_cluster_id": id_text(seen.view.cluster_id)},
+            evidence={"cluster_id": id_text(cluster_id), "expected_cluster_id": id_text(check.view.cluster_id)},
         )
 
 
@@ -400,8 +416,8 @@ def foreign(seen: ClusterRound) -> Iterator[Found]:
         "Configure the client URL of each member.",
     )
 )
-def duplicate(seen: ClusterRound) -> Iterator[Found]:
-    for first, second in seen.view.duplicates:
+def duplicate(check: ClusterRound) -> Iterator[Found]:
+    for first, second in check.view.duplicates:
         if first.is_configured and second.is_configured:
             yield Found(
                 f"the endpoint points to the same member as {first.endpoint}",
@@ -411,7 +427,7 @@ def duplicate(seen: ClusterRound) -> Iterator[Found]:
                     ShellCommand("etcd-dr members"),
                 ),
                 member=second.endpoint,
-                evidence={"same_as": first.endpoint, "is_member": seen.view.label_of(first)},
+                evidence={"same_as": first.endpoint, "is_member": check.view.label_of(first)},
             )
 
 
@@ -423,21 +439,21 @@ def duplicate(seen: ClusterRound) -> Iterator[Found]:
         "Configure the client URL of each member, so that all members are monitored.",
     )
 )
-def balanced(seen: ClusterRound) -> Iterator[Found]:
-    """A load balancer, a Kubernetes Service, or a name with several addresses."""
-    for endpoint, status in seen.view.statuses:
+def balanced(check: ClusterRound) -> Iterator[Found]:
+    """Report endpoints that reach several members through a load balancer, a Kubernetes Service or round-robin DNS."""
+    for endpoint, status in check.view.statuses:
         if endpoint.is_configured and endpoint.other_members:
-            heard = sum(row.seen is not None for row in seen.view.listed)
-            behind = listing(sorted(map(seen.view.label, (status.member_id, *endpoint.other_members))))
+            responding = sum(row.seen is not None for row in check.view.listed)
+            backends = listing(sorted(map(check.view.label, (status.member_id, *endpoint.other_members))))
             yield Found(
-                f"the endpoint is load-balanced across several members ({behind}); {heard} of "
-                f"{count(len(seen.view.listed), 'listed member')} responded",
+                f"the endpoint is load-balanced across several members ({backends}); {responding} of "
+                f"{count(len(check.view.listed), 'listed member')} responded",
                 hint(
                     "Configure the client URL of each member, so that all members are monitored. List the members:",
                     ShellCommand("etcd-dr members"),
                 ),
                 member=endpoint.endpoint,
-                evidence={"members": behind, "heard": heard, "listed": len(seen.view.listed)},
+                evidence={"members": backends, "heard": responding, "listed": len(check.view.listed)},
             )
 
 
@@ -479,35 +495,35 @@ def proxy(seen: ClusterRound) -> Iterator[Found]:
         "See etcd's release notes.",
     ),
 )
-def alarms(seen: ClusterRound) -> Iterator[Found]:
-    etcdctl = seen.commands.etcdctl
-    full = ""  # the first member with the alarm NOSPACE: its commands are for all of them
-    for alarm, endpoints in raised_alarms(seen.view).items():
+def alarms(check: ClusterRound) -> Iterator[Found]:
+    etcdctl = check.commands.etcdctl
+    first_nospace_member = ""  # The NOSPACE remedy covers all members, so only the first finding includes it.
+    for alarm, endpoints in raised_alarms(check.view).items():
         code = {"NOSPACE": "alarm.nospace", "CORRUPT": "alarm.corrupt"}.get(alarm.kind, "alarm.other")
         if alarm.kind == "NOSPACE":
-            cure = (
-                f"Resolve the NOSPACE alarm on {full}. The same steps also clear this alarm."
-                if full
-                else make_room(seen)
+            remedy = (
+                f"Resolve the NOSPACE alarm on {first_nospace_member}. The same steps also clear this alarm."
+                if first_nospace_member
+                else make_room(check)
             )
-            summary, next_step = told(Cause.NO_SPACE, make_room=cure)
-            full = full or seen.view.label(alarm.member_id)
+            summary, next_step = told(Cause.NO_SPACE, make_room=remedy)
+            first_nospace_member = first_nospace_member or check.view.label(alarm.member_id)
         elif alarm.kind == "CORRUPT":
-            compare = etcdctl(endpoints[0], "endpoint", "hashkv", "--cluster", "-w", "table")
-            summary, next_step = told(Cause.FALSE_CORRUPT, compare=compare)
+            compare_command = etcdctl(endpoints[0], "endpoint", "hashkv", "--cluster", "-w", "table")
+            summary, next_step = told(Cause.FALSE_CORRUPT, compare=compare_command)
         else:
             summary = f"etcd raised the alarm {alarm.kind}"
-            look = etcdctl(endpoints[0], "alarm", "list")
+            inspect_command = etcdctl(endpoints[0], "alarm", "list")
             next_step = hint(
                 "This version of etcd-dr does not recognize the alarm. See etcd's release notes. To list the "
                 "alarms, run:",
-                ShellCommand(look),
+                ShellCommand(inspect_command),
             )
-        is_listed = seen.view.members is None or seen.view.members.by_id(alarm.member_id) is not None
+        is_listed = check.view.members is None or check.view.members.by_id(alarm.member_id) is not None
         yield Found(
             summary if is_listed else f"{summary} (raised by a member that is no longer listed)",
             next_step,
-            member=seen.view.label(alarm.member_id),
+            member=check.view.label(alarm.member_id),
             evidence={
                 "kind": alarm.kind,
                 "member_id": id_text(alarm.member_id),
@@ -528,68 +544,106 @@ _DIVERGED = Code(
 
 
 @rule.cluster(_DIVERGED)
-def diverged_by_revision(seen: ClusterRound) -> Iterator[Found]:
-    pairs = [(a, b) for a, b in combinations(seen.view.statuses, 2) if _differ(a[0], b[0])]
-    if not pairs:
+def diverged_by_revision(check: ClusterRound) -> Iterator[Found]:
+    """Report members that applied the same raft entries but have different revisions (etcd#13766).
+
+    The finding becomes critical when a second health check confirms it.
+    """
+    diverged: list[tuple[EndpointObservation, MemberStatus]] = []
+    is_confirmed = False
+    for (left, left_status), (right, right_status) in combinations(check.view.statuses, 2):
+        if _differ(left, right):
+            diverged += [(left, left_status), (right, right_status)]
+            is_confirmed = is_confirmed or _differed_before(check, {left_status.member_id, right_status.member_id})
+    if not diverged:
         return
-    is_certain = any(_differed_before(seen, {a[1].member_id, b[1].member_id}) for a, b in pairs)
-    involved = {seen.view.label_of(endpoint): status for pair in pairs for endpoint, status in pair}
+
+    first, _ = diverged[0]
     yield Found(
         "members that applied the same raft entries have different revisions"
-        + ("" if is_certain else " (not yet confirmed by a second check)"),
-        _compare_hashes(seen, pairs[0][0][0].endpoint),
-        evidence={label: f"revision {st.revision} at index {st.raft_applied_index}" for label, st in involved.items()},
+        + ("" if is_confirmed else " (not yet confirmed by a second check)"),
+        _compare_hashes(check, first.endpoint),
+        evidence={
+            check.view.label_of(endpoint): f"revision {status.revision} at index {status.raft_applied_index}"
+            for endpoint, status in diverged
+        },
         about="revision",
-        severity=Severity.CRITICAL if is_certain else Severity.WARNING,
+        severity=Severity.CRITICAL if is_confirmed else Severity.WARNING,
     )
 
 
 def _differ(left: EndpointObservation, right: EndpointObservation) -> bool:
-    one = left.latest_status
-    other = right.latest_status
-    is_at_rest = left.is_settled and right.is_settled
-    if one and other and is_at_rest and one.raft_applied_index == other.raft_applied_index:
-        return one.revision != other.revision
+    """Return whether the revisions of two members show that their data has diverged.
+
+    etcd does not read the revision and the applied index atomically, so they are compared directly only if both members
+    were idle. Otherwise, the members have diverged if one is ahead by more revisions than its extra raft entries can
+    explain.
+    """
+    left_status = left.latest_status
+    right_status = right.latest_status
+    are_idle = left.is_settled and right.is_settled
+    if left_status and right_status and are_idle and left_status.raft_applied_index == right_status.raft_applied_index:
+        return left_status.revision != right_status.revision
     return bool(left.revisions_of_its_own(right) or right.revisions_of_its_own(left))
 
 
-def _differed_before(seen: ClusterRound, pair: set[int]) -> bool:
-    """Tell whether the same two differed in the same way in the round before."""
-    endpoints = seen.history[-1].endpoints if seen.history else ()
-    before = {e.latest_status.member_id: e for e in reversed(endpoints) if e.latest_status is not None}
+def _differed_before(check: ClusterRound, pair: set[int]) -> bool:
+    """Return whether the two members had also diverged in the previous health check."""
+    endpoints = check.history[-1].endpoints if check.history else ()
+    before = {
+        endpoint.latest_status.member_id: endpoint
+        for endpoint in reversed(endpoints)
+        if endpoint.latest_status is not None
+    }
     return pair <= before.keys() and _differ(*(before[member_id] for member_id in pair))
 
 
 @rule.cluster(_DIVERGED)
-def diverged_by_hash(seen: ClusterRound) -> Iterator[Found]:
-    if seen.snapshots is None:
+def diverged_by_hash(check: ClusterRound) -> Iterator[Found]:
+    """Report members that have different HashKV values at the same revision and compact revision.
+
+    The hashes come from snapshot verification. A health check does not request them, because hashing delays the member.
+    """
+    if check.snapshots is None:
         return
-    witnesses = seen.snapshots.witnesses
-    newest = seen.snapshots.newest
-    for revision, compacted in sorted({(w.revision, w.compact_revision) for w in witnesses}):
-        hashes = {w.member: w.live_hash for w in witnesses if (w.revision, w.compact_revision) == (revision, compacted)}
-        (common, votes), *others = Counter(hashes.values()).most_common()
+    witnesses = check.snapshots.witnesses
+    newest = check.snapshots.newest
+    for revision, compact_revision in sorted({(witness.revision, witness.compact_revision) for witness in witnesses}):
+        hashes = {
+            witness.member: witness.live_hash
+            for witness in witnesses
+            if (witness.revision, witness.compact_revision) == (revision, compact_revision)
+        }
+        (most_common_hash, votes), *others = Counter(hashes.values()).most_common()
         if not others:
             continue
-        odd = [member for member, found in hashes.items() if found != common] if votes * 2 > len(hashes) else []
+        outliers = (
+            [member for member, live_hash in hashes.items() if live_hash != most_common_hash]
+            if votes * 2 > len(hashes)
+            else []
+        )
         yield Found(
-            f"the data on {listing(odd)} differs from the data on the majority of members"
-            if odd
+            f"the data on {listing(outliers)} differs from the data on the majority of members"
+            if outliers
             else (
                 f"the members {listing(hashes)} have different data, and there is no majority to show which copy is "
                 "correct"
             ),
-            _compare_hashes(seen, seen.view.answering[0].endpoint if seen.view.answering else "URL"),
-            evidence={member: f"hash {found} at revision {revision}" for member, found in hashes.items()}
-            | {"revision": revision, "compact_revision": compacted, "snapshot_id": newest.id if newest else None},
+            _compare_hashes(check, check.view.answering[0].endpoint if check.view.answering else "URL"),
+            evidence={member: f"hash {live_hash} at revision {revision}" for member, live_hash in hashes.items()}
+            | {
+                "revision": revision,
+                "compact_revision": compact_revision,
+                "snapshot_id": newest.id if newest else None,
+            },
             about="hash",
         )
 
 
-def _compare_hashes(seen: ClusterRound, endpoint: str) -> str:
+def _compare_hashes(check: ClusterRound, endpoint: str) -> str:
     return hint(
         "Compare the hashes while the cluster is idle:",
-        ShellCommand(seen.commands.etcdctl(endpoint, "endpoint", "hashkv", "--cluster", "-w", "table")),
+        ShellCommand(check.commands.etcdctl(endpoint, "endpoint", "hashkv", "--cluster", "-w", "table")),
         "Keep a snapshot of each diverged copy, then replace the member that differs from the majority. If there is "
         "no majority, or if the leader has diverged, get help before you change anything.",
     )
@@ -605,9 +659,9 @@ def _compare_hashes(seen: ClusterRound, endpoint: str) -> str:
         "The cluster ID in the header of each node's WAL.",
     )
 )
-def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
+def data_of_several_clusters(observation: HostsObservation) -> Iterator[Found]:
     nodes: dict[str, list[str]] = {}
-    for node in seen.nodes:
+    for node in observation.nodes:
         if node.data is not None and node.data.cluster_id is not None:
             nodes.setdefault(id_text(node.data.cluster_id), []).append(node.name)
     if len(nodes) > 1:
@@ -636,12 +690,17 @@ def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
         "The member IDs that each node reports locally (EtcdMemberList with query_local).",
     )
 )
-def differing_views(seen: TalosObservation) -> Iterator[Found]:
-    """Lists without a common member; others that differ are `members.lists_differ`.
+def differing_views(observation: TalosObservation) -> Iterator[Found]:
+    """Report nodes whose member lists have no member in common.
 
-    Compared by id: names are empty for a while after a reboot (siderolabs/talos#13797).
+    Smaller differences are reported as `members.lists_differ`. Members are compared by ID, because their names are
+    temporarily empty after a reboot (siderolabs/talos#13797).
     """
-    views = {n.address: frozenset(m.id for m in n.members.value) for n in seen.control_planes if n.members.value}
+    views = {
+        node.address: frozenset(member.id for member in node.members.value)
+        for node in observation.control_planes
+        if node.members.value
+    }
     if len(views) > 1 and not frozenset.intersection(*views.values()):
         yield Found(
             "the members belong to different clusters",

@@ -1,16 +1,16 @@
-"""Rules on certificates: those that members show, the files that nodes start etcd with, ours, and the authorities.
+"""Rules for member, client and CA certificates, including the certificate files on the nodes.
 
-- The limits shrink with the lifetime: a certificate made for a day is not warned about all day.
-- An authority that signed nothing in use (left over in the bundle from a rotation) is worth an `info` at most.
+Expiry thresholds scale with the certificate's lifetime, so that a short-lived certificate does not cause a permanent
+warning. Problems with an unused CA, such as a leftover from a rotation, are reported as `info`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from datetime import timedelta
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.findings import Code, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
@@ -26,12 +26,14 @@ from etcd_dr.hints import ShellCommand, hint
 
 _DAY = timedelta(days=1)
 _SOON = timedelta(days=30)
-_IN_A_POD, _LEFT_IN_A_POD = timedelta(hours=12), 1 / 12
-"""Talos' certificates in pods live for six hours, and are renewed when an hour is left (Talos: its controller)."""
+# Talos issues six-hour certificates to pods, and its controller renews them when one hour is left. For such short-lived
+# certificates, the warning must not start until the renewal is overdue.
+_IN_A_POD = timedelta(hours=12)
+_LEFT_IN_A_POD = 1 / 12
 _AUTHORITY_OF = {
     "cert-file": "trusted-ca-file",
     "peer-cert-file": "peer-trusted-ca-file",
-    "etcd-certfile": "trusted-ca-file",  # kube-apiserver's, which etcd has to accept
+    "etcd-certfile": "trusted-ca-file",  # etcd must trust kube-apiserver's client certificate.
 }
 _URLS_OF = {"cert-file": "advertise-client-urls", "peer-cert-file": "initial-advertise-peer-urls"}
 _FILES = "The etcd certificates and kube-apiserver's etcd client certificate on each node."
@@ -43,32 +45,45 @@ _USES = {
     "peer-cert-file": ("etcd presents this certificate to the other members", "etcd-peer"),
     _CLIENT_OF_ETCD: ("kube-apiserver presents this certificate to etcd", "apiserver-etcd-client"),
 }
-"""Who presents a certificate to whom, and what kubeadm calls it."""
+"""Maps each certificate flag to a description of the certificate's purpose and its name in kubeadm."""
 
 
-_Shown = tuple[Certificate, str | None, bool]
-"""A certificate, the member that shows it, and whether it is in use, or has signed one that is."""
+@dataclass(frozen=True, slots=True)
+class _ObservedCertificate:
+    """A certificate and the member that presented it, if any.
+
+    `is_in_use` is False for a CA that signed none of the observed certificates.
+    """
+
+    certificate: Certificate
+    member: str | None = None
+    is_in_use: bool = True
 
 
 def all_certificates(observation: Observation, view: ClusterView) -> tuple[Certificate, ...]:
-    """Return every certificate that was seen, once: those that members show, ours, then the authorities."""
-    return tuple(certificate for certificate, _, _ in _all_shown(observation, view))
+    """Return the distinct member, client and CA certificates, in that order."""
+    return tuple(observed.certificate for observed in _all_shown(observation, view))
 
 
-def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_Shown]:
-    """Return each certificate once: one that several members share is reported for the first of them."""
-    by_members = [(e.http.certificate.value, view.label_of(e)) for e in observation.endpoints]
-    by_members += [(p.certificate.value, view.label(p.member_id)) for p in observation.peer_certificates]
-    own = observation.own_certificates.value or ()
-    shown: list[_Shown] = [(certificate, member, True) for certificate, member in by_members if certificate is not None]
-    shown += [(c, None, True) for c in own if c.role is CertificateRole.CLIENT]
-    leaves = [certificate for certificate, _, _ in shown]
-    authorities = [c for c in own if c.role is CertificateRole.CA]
-    shown += [(c, None, not leaves or any(leaf.is_signed_by(c) for leaf in leaves)) for c in authorities]
-    once: dict[tuple[CertificateRole, str, str], _Shown] = {}
-    for each in shown:
-        once.setdefault((each[0].role, each[0].issuer, each[0].serial), each)
-    return once.values()
+def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_ObservedCertificate]:
+    """Return the distinct certificates. A certificate shared by several members is attributed to the first member."""
+    presented = [(endpoint.http.certificate.value, view.label_of(endpoint)) for endpoint in observation.endpoints]
+    presented += [(peer.certificate.value, view.label(peer.member_id)) for peer in observation.peer_certificates]
+    local = observation.own_certificates.value or ()
+    leaves = [_ObservedCertificate(certificate, member) for certificate, member in presented if certificate is not None]
+    leaves += [_ObservedCertificate(certificate) for certificate in local if certificate.role is CertificateRole.CLIENT]
+
+    authorities = []
+    for certificate in local:
+        if certificate.role is CertificateRole.CA:
+            is_in_use = not leaves or any(leaf.certificate.is_signed_by(certificate) for leaf in leaves)
+            authorities.append(_ObservedCertificate(certificate, is_in_use=is_in_use))
+
+    distinct: dict[tuple[CertificateRole, str, str], _ObservedCertificate] = {}
+    for observed in leaves + authorities:
+        certificate = observed.certificate
+        distinct.setdefault((certificate.role, certificate.issuer, certificate.serial), observed)
+    return distinct.values()
 
 
 @rule.cluster(
@@ -92,56 +107,73 @@ def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_Shown]:
         "Check the clocks first.",
     ),
 )
-def validity(seen: ClusterRound) -> Iterator[Found]:
-    for certificate, member, is_in_use in _all_shown(seen.observation, seen.view):
-        left = certificate.remaining(seen.now)
-        (warning, critical) = _limits(seen, certificate)
-        cases = (  # the first that holds counts
-            (certificate.not_before > seen.now, "not_yet_valid", "is not valid yet"),
-            (left <= timedelta(0), "expired", f"expired {_span(-left)} ago"),
-            (left <= warning, "expiring", f"expires in {_span(left)}"),
-        )
-        fault, said = next(((fault, said) for holds, fault, said in cases if holds), ("", ""))
-        if not fault:
+def validity(check: ClusterRound) -> Iterator[Found]:
+    for observed in _all_shown(check.observation, check.view):
+        certificate = observed.certificate
+        remaining = certificate.remaining(check.now)
+        warning, critical = _limits(check, certificate)
+        severity = Severity.CRITICAL
+        if certificate.not_before > check.now:
+            code = "certificate.not_yet_valid"
+            problem = "is not valid yet"
+        elif remaining <= timedelta(0):
+            code = "certificate.expired"
+            problem = f"expired {_span(-remaining)} ago"
+        elif remaining <= warning:
+            code = "certificate.expiring"
+            problem = f"expires in {_span(remaining)}"
+            if remaining > critical:
+                severity = Severity.WARNING
+        else:
             continue
-        is_severe = fault != "expiring" or left <= critical
+
         source = certificate.source
-        look = show_certificate(source) if "://" in source else seen.commands.show_file(source)
-        if printed := printed_by(source):
-            look = f"{printed} | openssl x509 -noout -subject -dates"
+        command = show_certificate(source) if "://" in source else check.commands.show_file(source)
+        if print_command := printed_by(source):
+            command = f"{print_command} | openssl x509 -noout -subject -dates"
         yield Found(
-            f"the {'CA' if certificate.role == 'ca' else certificate.role} certificate {said}"
-            + ("" if is_in_use else ", but none of the checked certificates was issued by this CA"),
-            hint(seen.commands.renew(certificate.role), "To inspect the certificate, run:", ShellCommand(look)),
-            member=member or source,
-            evidence=chosen_document(certificate, "role subject issuer not_before not_after source")
-            | {"our_clock": exact_time_document(seen.now)},
+            f"the {'CA' if certificate.role == 'ca' else certificate.role} certificate {problem}"
+            + ("" if observed.is_in_use else ", but none of the checked certificates was issued by this CA"),
+            hint(check.commands.renew(certificate.role), "To inspect the certificate, run:", ShellCommand(command)),
+            member=observed.member or source,
+            evidence={
+                "role": certificate.role.value,
+                "subject": certificate.subject,
+                "issuer": certificate.issuer,
+                "not_before": exact_time_document(certificate.not_before),
+                "not_after": exact_time_document(certificate.not_after),
+                "source": source,
+                "our_clock": exact_time_document(check.now),
+            },
             about=f"{certificate.role} {certificate.serial}",
-            code=f"certificate.{fault}",
-            severity=Severity.INFO if not is_in_use else Severity.CRITICAL if is_severe else Severity.WARNING,
+            code=code,
+            severity=severity if observed.is_in_use else Severity.INFO,
         )
 
 
-def _limits(seen: ClusterRound, certificate: Certificate) -> tuple[timedelta, timedelta]:
-    t = seen.thresholds
-    warning = t.certificate_warning_days
-    critical = t.certificate_critical_days
+def _limits(check: ClusterRound, certificate: Certificate) -> tuple[timedelta, timedelta]:
+    """Return the warning and critical thresholds for the certificate's remaining validity."""
+    thresholds = check.thresholds
+    warning = thresholds.certificate_warning_days
+    critical = thresholds.certificate_critical_days
     if certificate.role is CertificateRole.CA:
-        warning = t.ca_warning_days
-        critical = t.ca_critical_days
-    share = t.certificate_lifetime_share
-    if seen.commands.has_machine_api and certificate.lifetime <= _IN_A_POD:
+        warning = thresholds.ca_warning_days
+        critical = thresholds.ca_critical_days
+    share = thresholds.certificate_lifetime_share
+    if check.commands.has_machine_api and certificate.lifetime <= _IN_A_POD:
         share = min(share, _LEFT_IN_A_POD)
-    longest = share * (certificate.lifetime / _DAY)
-    scale = min(1.0, longest / warning) if warning else 0.0
+    max_warning_days = share * (certificate.lifetime / _DAY)
+    scale = min(1.0, max_warning_days / warning) if warning else 0.0
     return warning * scale * _DAY, critical * scale * _DAY
 
 
-def _span(length: timedelta) -> str:
-    hours = length / timedelta(hours=1)
-    return (
-        f"{hours / 24:.0f} days" if hours >= 48 else count(round(hours), "hour") if hours >= 1 else "less than an hour"
-    )
+def _span(duration: timedelta) -> str:
+    hours = duration / timedelta(hours=1)
+    if hours >= 48:
+        return f"{hours / 24:.0f} days"
+    if hours >= 1:
+        return count(round(hours), "hour")
+    return "less than an hour"
 
 
 @rule.cluster(
@@ -152,9 +184,10 @@ def _span(length: timedelta) -> str:
         "Correct the file paths or permissions.",
     )
 )
-def unreadable(seen: ClusterRound) -> Iterator[Found]:
-    failure = seen.observation.own_certificates.failure
-    if failure is not None and not local_faults(seen.observation):  # else access.local_fault says so
+def unreadable(check: ClusterRound) -> Iterator[Found]:
+    failure = check.observation.own_certificates.failure
+    # Local faults are already reported as `access.local_fault`.
+    if failure is not None and not local_faults(check.observation):
         yield Found(
             f"cannot read etcd-dr's certificate files: {failure.message}",
             failure.next_step
@@ -182,46 +215,51 @@ def unreadable(seen: ClusterRound) -> Iterator[Found]:
         _FILES,
     ),
 )
-def dates_of_files(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def dates_of_files(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
-        ends = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC"
-        left = certificate.not_after - seen.taken_at
-        is_early = certificate.not_before > seen.taken_at
-        if left > min(_SOON, (certificate.not_after - certificate.not_before) / 5) and not is_early:
+        expiry = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC"
+        remaining = certificate.not_after - observation.taken_at
+        is_not_yet_valid = certificate.not_before > observation.taken_at
+        if remaining > min(_SOON, (certificate.not_after - certificate.not_before) / 5) and not is_not_yet_valid:
             continue
-        if is_early:
-            said = f"is not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
+        if is_not_yet_valid:
+            problem = f"is not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
         else:
-            said = f"expired at {ends}" if left < timedelta(0) else f"expires in {count(left.days, 'day')}, at {ends}"
+            problem = (
+                f"expired at {expiry}"
+                if remaining < timedelta(0)
+                else f"expires in {count(remaining.days, 'day')}, at {expiry}"
+            )
         yield Found(
-            f"{certificate.path} {said}",
+            f"{certificate.path} {problem}",
             hint(
-                _renewal(seen, node, certificate),
+                _renewal(observation, node, certificate),
                 "To inspect the certificate, run:",
                 ShellCommand(node.command(f"openssl x509 -noout -subject -dates -in {certificate.path}")),
             ),
             evidence={"not_after": f"{certificate.not_after:%Y-%m-%dT%H:%M:%SZ}", "flag": certificate.flag},
             about=certificate.path,
-            code="cert.expired" if is_early or left < timedelta(0) else "cert.expiring",
+            code="cert.expired" if is_not_yet_valid or remaining < timedelta(0) else "cert.expiring",
         )
 
 
-def _renewal(seen: HostsObservation, node: NodeReport, certificate: HostCertificate) -> str:
-    """Return who presents it, how it is renewed, and what has to be restarted, as sentences.
+def _renewal(observation: HostsObservation, node: NodeReport, certificate: HostCertificate) -> str:
+    """Return a hint that explains the certificate's purpose, how to renew it and what to restart.
 
-    etcd reads its files anew for each connection, in either direction (client/pkg/transport, TLSInfo.baseConfig).
+    etcd reloads its certificate files for every incoming and outgoing connection (client/pkg/transport,
+    TLSInfo.baseConfig).
     """
     if certificate.is_authority or certificate.flag not in _USES:
         return "This is a CA certificate. Plan its renewal, because it affects every certificate that the CA signed."
-    presented, by_kubeadm = _USES[certificate.flag]
+    purpose, kubeadm_name = _USES[certificate.flag]
     renew = "Renew the certificate with the same CA and the same names, and save it to the same file."
-    if seen.has_kubelet:
-        renew = hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {by_kubeadm}")))
-    said = hint(f"{presented}. After it expires, existing connections keep working, but new connections fail.", renew)
+    if observation.has_kubelet:
+        renew = hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {kubeadm_name}")))
+    advice = hint(f"{purpose}. After it expires, existing connections keep working, but new connections fail.", renew)
     if certificate.flag != _CLIENT_OF_ETCD:
-        return hint(said, "No restart is needed, because etcd reloads the certificate for each connection.")
-    restart = node.command(platform_named(seen.platform).restart_api_server)
-    return hint(said, "Do not restart etcd. After the renewal, restart kube-apiserver:", ShellCommand(restart))
+        return hint(advice, "No restart is needed, because etcd reloads the certificate for each connection.")
+    restart = node.command(platform_named(observation.platform).restart_api_server)
+    return hint(advice, "Do not restart etcd. After the renewal, restart kube-apiserver:", ShellCommand(restart))
 
 
 @rule.host(
@@ -278,12 +316,14 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         if flag is None or node.etcd is None or not certificate.names:
             continue
         hosts = {urlsplit(url).hostname or "" for url in node.etcd.urls(flag)} - {""}
-        held = {name.lower() for name in certificate.names}
-        lacking = sorted(host for host in hosts if not held & {host.lower(), f"*.{host.lower().partition('.')[2]}"})
-        if lacking:
+        valid_names = {name.lower() for name in certificate.names}
+        missing = sorted(
+            host for host in hosts if not valid_names & {host.lower(), f"*.{host.lower().partition('.')[2]}"}
+        )
+        if missing:
             yield Found(
                 f"{certificate.path} is not valid for all of the member's advertised hosts (missing: "
-                f"{listing(lacking)})",
+                f"{listing(missing)})",
                 hint(
                     "Reissue the certificate. Either the node's address or name changed after it was issued, or it "
                     "was copied from another node. To show its subject alternative names, run:",
@@ -329,9 +369,9 @@ def signed_by_another(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The key IDs of the CAs on all nodes.",
     )
 )
-def authorities_differ(seen: HostsObservation) -> Iterator[Found]:
+def authorities_differ(observation: HostsObservation) -> Iterator[Found]:
     for flag in ("trusted-ca-file", "peer-trusted-ca-file"):
-        keys = {node.name: found for node in seen.nodes if (found := _authorities(node, flag))}
+        keys = {node.name: key_ids for node in observation.nodes if (key_ids := _authorities(node, flag))}
         if len(keys) > 1 and not frozenset.intersection(*keys.values()):
             yield Found(
                 f"the nodes trust different CAs (--{flag})",
@@ -340,10 +380,12 @@ def authorities_differ(seen: HostsObservation) -> Iterator[Found]:
                     "Use the CA that signed most of the certificates. Compare the CA fingerprint on each node:",
                     ShellCommand("openssl x509 -noout -fingerprint -sha256 -in /etc/kubernetes/pki/etcd/ca.crt"),
                 ),
-                evidence={name: listing(sorted(found))[:120] for name, found in keys.items()},
+                evidence={name: listing(sorted(key_ids))[:120] for name, key_ids in keys.items()},
                 about=flag,
             )
 
 
 def _authorities(node: NodeReport, flag: str) -> frozenset[str]:
-    return frozenset(c.key_id for c in node.certificates if c.flag == flag and c.key_id)
+    return frozenset(
+        certificate.key_id for certificate in node.certificates if certificate.flag == flag and certificate.key_id
+    )

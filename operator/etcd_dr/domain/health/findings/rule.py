@@ -1,9 +1,10 @@
-"""What a rule is, what it says of its codes, and what rules on a cluster look at.
+"""The types and decorators for declaring health rules.
 
-- A rule looks at facts only: no clock, no I/O, no other rule's findings.
-- A fact that is missing keeps a rule silent, unless its absence is the finding.
-- A summary says what was seen, evidence holds the numbers, the next step ends in a command.
-- Severity and meaning of a code stand once, in the decorator of the rule that finds it.
+- A rule depends only on its arguments. It does not read the clock, perform I/O or use the results of other rules in the
+  same evaluation.
+- If the data that a rule needs is missing, the rule reports nothing, unless the missing data is itself the problem.
+- A finding's summary states the problem, its evidence holds the measurements, and its next step ends with a command.
+- The severities and description of a code are defined once and passed to the rule's decorator.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from datetime import datetime
 from functools import cached_property, partial
 from typing import Any
 
+from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
@@ -21,17 +23,19 @@ from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation, Observation
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, judge_quorum
 from etcd_dr.domain.nodes.platforms import Platform, platform_named
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
+from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What a rule's function yields; the rule makes a `Finding` of it (domain/health/report.py).
+    """A problem reported by a rule function. `Rule` converts it to a `Finding`.
 
-    `code` is needed where the rule has several, `severity` where it is not the usual one of the code, `member` where
-    the rule looks at more than one.
+    Set `code` if the rule declares several codes, and `severity` to override the code's default severity. Rules that
+    run once per member or node do not need to set `member`.
     """
 
     summary: str
@@ -42,19 +46,13 @@ class Found:
     code: str = ""
     severity: Severity | None = None
 
-    @classmethod
-    def of(cls, judged: Any, **more: Any) -> Found:
-        """Return what was judged elsewhere already, so that commands and readiness say the same;
-        `more` are other fields."""
-        known = {name: getattr(judged, name) for name in ("evidence", "code", "severity") if hasattr(judged, name)}
-        return cls(judged.summary, judged.next_step, **known | more)
-
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A function that judges a `subject`, or one of several, with the codes that it may find.
+    """A rule function and the finding codes that it can report.
 
-    `parts` gives what it is asked of, one after the other: the label for `Found.member`, or None, then the arguments.
+    `subject` is the type or types of input that the rule applies to. `calls` takes that input and yields one tuple for
+    each call to `function`. The tuple contains a member label (or None), followed by the function's arguments.
     """
 
     subject: type | tuple[type, ...]
@@ -63,22 +61,23 @@ class Rule:
     judge: Callable[..., Iterable[Found]]
 
     def findings(self, seen: object) -> Iterator[Finding]:
-        for label, *part in self.parts(seen):
-            for found in self.judge(*part):
-                code = next(code for code in self.codes if found.code in ("", code.name))
-                severity = found.severity or code.severities[0]
-                member = found.member if label is None else label
-                yield Finding(code.name, severity, found.summary, found.next_step, member, found.evidence, found.about)
+        for label, *arguments in self.parts(seen):
+            for match in self.judge(*arguments):
+                code = next(code for code in self.codes if match.code in ("", code.name))
+                severity = match.severity or code.severities[0]
+                member = match.member if label is None else label
+                yield Finding(code.name, severity, match.summary, match.next_step, member, match.evidence, match.about)
 
 
 @dataclass(frozen=True)
 class ClusterRound:
-    """One health round with everything that rules may weigh.
+    """The data collected by one health check, as input for the cluster rules.
 
-    `history` is oldest first, without this round; without it, rules that need one stay silent, and without `snapshots`
-    those on the store. `platform` is `talos`, `static-pod`, `systemd` or `local`, and chooses the commands that next
-    steps offer; empty where the configuration does not say. `pods` is the StatefulSet that the members run in. No
-    `slots`: what follows is worked out once, when the first rule asks.
+    `history` holds the earlier observations, oldest first. Rules that need `history` or `snapshots` report nothing
+    without them. `platform`, such as `talos` or `systemd`, selects the commands in hints, and is empty if no platform
+    is configured. `pods` describes the StatefulSet that runs the members.
+
+    The class does not use slots, because `cached_property` needs an instance dictionary.
     """
 
     observation: Observation
@@ -102,13 +101,13 @@ class ClusterRound:
     def quorum(self) -> Quorum:
         if not self.observation.endpoints:
             return Quorum(QuorumVerdict.NOT_ASKED, "only backups are monitored, because no members are configured")
-        is_our_fault = len(local_faults(self.observation)) == len(self.observation.endpoints)  # of all that are silent
-        ask_the_nodes = "etcd-dr doctor" if self.commands.is_examined else ""
-        return judge_quorum(self.view, is_our_fault=is_our_fault, ask_the_nodes=ask_the_nodes)
+        is_local_fault = len(local_faults(self.observation)) == len(self.observation.endpoints)
+        doctor_command = "etcd-dr doctor" if self.commands.is_examined else ""
+        return judge_quorum(self.view, is_our_fault=is_local_fault, ask_the_nodes=doctor_command)
 
     @property
     def commands(self) -> Platform:
-        """What next steps offer."""
+        """The platform-specific commands to suggest in hints."""
         return platform_named(self.platform)
 
     @property
@@ -117,31 +116,40 @@ class ClusterRound:
 
     @cached_property
     def past(self) -> Mapping[int, Sequence[tuple[datetime, EndpointObservation]]]:
-        """Earlier answers of each member, by id, oldest first."""
-        found: dict[int, list[tuple[datetime, EndpointObservation]]] = {}
+        """The timestamped earlier observations of each member, keyed by member ID and ordered oldest first."""
+        by_member: dict[int, list[tuple[datetime, EndpointObservation]]] = {}
         for earlier in self.history:
             for endpoint in earlier.endpoints:
                 status = endpoint.latest_status
                 if status is not None and status.cluster_id == self.view.cluster_id:
-                    found.setdefault(status.member_id, []).append((earlier.taken_at, endpoint))
-        return found
+                    by_member.setdefault(status.member_id, []).append((earlier.taken_at, endpoint))
+        return by_member
 
     def has_members_of(self, snapshot: Manifest) -> bool:
-        """Whether a snapshot was taken of these members: Talos tells no cluster id."""
+        """Return whether the snapshot was taken from the current members.
+
+        This identifies the cluster on Talos, which does not report a cluster ID.
+        """
         index = max((status.raft_index for _, status in self.view.statuses), default=0)
         return snapshot.is_of([row.member.id for row in self.view.listed], raft_index=index, at=self.now)
 
     def oldest_within(
         self, endpoint: EndpointObservation, window_seconds: float
     ) -> tuple[datetime, EndpointObservation] | None:
-        """Return this member's oldest answer that is not older than the window, or None."""
-        answers = self.past.get(self.view.member_id(endpoint), ())
-        return next((a for a in answers if (self.now - a[0]).total_seconds() <= window_seconds), None)
+        """Return the member's oldest observation within the time window and its timestamp, or None."""
+        for taken_at, earlier in self.past.get(self.view.member_id(endpoint), ()):
+            if (self.now - taken_at).total_seconds() <= window_seconds:
+                return taken_at, earlier
+        return None
 
 
 @dataclass(frozen=True, slots=True)
 class PodsSeen:
-    """A StatefulSet, with the highest `revision` that its members answered and what the store says, where those were asked."""
+    """The input of the StatefulSet rules.
+
+    `revision` is the highest revision that any member reported, or None if it is unknown. `snapshots` is None if the
+    store was not queried.
+    """
 
     report: StatefulSetReport
     now: datetime
@@ -149,67 +157,103 @@ class PodsSeen:
     snapshots: SnapshotFacts | None = None
 
     def revision_stored_before(self, moment: datetime) -> int | None:
-        """Return the revision of the last snapshot that was taken before; None where there is none."""
-        stored = self.snapshots.catalogue.snapshots if self.snapshots else ()
-        return next((s.summary.revision for s in reversed(stored) if s.taken_at < moment), None)
+        """Return the revision of the last snapshot taken before `timestamp`, or None if there is no such snapshot."""
+        snapshots = self.snapshots.catalogue.snapshots if self.snapshots else ()
+        return next((snapshot.summary.revision for snapshot in reversed(snapshots) if snapshot.taken_at < moment), None)
+
+
+def _single_call(subject: object) -> Iterator[tuple[None, object]]:
+    yield None, subject
 
 
 def rules_on(
-    subject: type | tuple[type, ...], parts: Callable[[Any], Iterable[tuple[Any, ...]]] = lambda seen: ((None, seen),)
+    subject: type | tuple[type, ...], calls: Callable[[Any], Iterable[tuple[Any, ...]]] = _single_call
 ) -> Callable[..., Callable[[Callable[..., Iterable[Found]]], Rule]]:
-    """Return the decorator of rules on a subject as a whole, or on each of its parts; it takes their codes."""
-    return lambda *codes: partial(Rule, subject, codes, parts)
+    """Create a decorator that declares rules for the `subject` type. The decorator takes the rule's finding codes.
+
+    By default, the rule function is called once, with the subject as its only argument.
+    """
+
+    def with_codes(*codes: Code) -> Callable[[Callable[..., Iterable[Found]]], Rule]:
+        return partial(Rule, subject, codes, calls)
+
+    return with_codes
 
 
-def _stored(seen: ClusterRound | ControlPlaneObservation) -> Iterator[tuple[None, SnapshotFacts, datetime]]:
-    if seen.snapshots is not None:
-        yield None, seen.snapshots, seen.now if isinstance(seen, ClusterRound) else seen.taken_at
+def _member_calls(check: ClusterRound) -> Iterator[tuple[str, ClusterRound, EndpointObservation, MemberStatus]]:
+    for endpoint, status in check.view.statuses:
+        yield check.view.label_of(endpoint), check, endpoint, status
 
 
-def _pods(seen: ClusterRound | HostsObservation) -> Answer[StatefulSetReport]:
-    """Where the doctor makes a health round, that judges the set."""
-    if isinstance(seen, ClusterRound):
-        return seen.pods
-    return Answer(seen.pods) if seen.quorum is None else NOT_ASKED
+def _host_calls(observation: HostsObservation) -> Iterator[tuple[str, HostsObservation, NodeReport]]:
+    for node in observation.nodes:
+        yield node.name, observation, node
 
 
-def _asked_for_pods(seen: ClusterRound | HostsObservation) -> Iterator[tuple[None, StatefulSetReport | None, str]]:
-    if (answer := _pods(seen)).was_asked:
-        yield None, answer.value, answer.failure.message if answer.failure else ""
+def _talos_node_calls(observation: TalosObservation) -> Iterator[tuple[str, TalosObservation, TalosReport]]:
+    for node in observation.control_planes:
+        yield node.address, observation, node
 
 
-def _statefulset(seen: ClusterRound | HostsObservation) -> Iterator[tuple[None, PodsSeen, StatefulSet]]:
-    report = _pods(seen).value
+def _talos_machine_calls(observation: TalosObservation) -> Iterator[tuple[str, TalosObservation, TalosReport]]:
+    for node in observation.nodes:
+        yield node.address, observation, node
+
+
+def _stored(subject: ClusterRound | ControlPlaneObservation) -> Iterator[tuple[None, SnapshotFacts, datetime]]:
+    if subject.snapshots is not None:
+        yield None, subject.snapshots, subject.now if isinstance(subject, ClusterRound) else subject.taken_at
+
+
+def _pods(subject: ClusterRound | HostsObservation) -> Answer[StatefulSetReport]:
+    """Return the result of the StatefulSet query.
+
+    If `doctor` also ran a health check, the result is omitted, because that check already evaluated the StatefulSet.
+    """
+    if isinstance(subject, ClusterRound):
+        return subject.pods
+    return Answer(subject.pods) if subject.quorum is None else NOT_ASKED
+
+
+def _asked_for_pods(subject: ClusterRound | HostsObservation) -> Iterator[tuple[None, StatefulSetReport | None, str]]:
+    if (result := _pods(subject)).was_asked:
+        yield None, result.value, result.failure.message if result.failure else ""
+
+
+def _statefulset(subject: ClusterRound | HostsObservation) -> Iterator[tuple[None, PodsSeen, StatefulSet]]:
+    report = _pods(subject).value
     if report is None or report.statefulset is None:
         return
-    if isinstance(seen, ClusterRound):
-        revision = max((status.revision for _, status in seen.view.statuses), default=None)
-        yield None, PodsSeen(report, seen.now, revision, seen.snapshots), report.statefulset
+    if isinstance(subject, ClusterRound):
+        revision = max((status.revision for _, status in subject.view.statuses), default=None)
+        yield None, PodsSeen(report, subject.now, revision, subject.snapshots), report.statefulset
     else:
-        yield None, PodsSeen(report, seen.taken_at, None, seen.snapshots), report.statefulset
+        yield None, PodsSeen(report, subject.taken_at, None, subject.snapshots), report.statefulset
 
 
 cluster = rules_on(ClusterRound)
-member = rules_on(
-    ClusterRound, lambda seen: ((seen.view.label_of(e), seen, e, status) for e, status in seen.view.statuses)
-)
-"""Asked of each member that answers."""
+"""Declares a rule that runs once per health check. The rule function takes `(check)`."""
+member = rules_on(ClusterRound, _member_calls)
+"""Declares a rule that runs for each responding member. The rule function takes `(check, endpoint, status)`."""
 store = rules_on((ClusterRound, ControlPlaneObservation), _stored)
-"""On what the store says, whoever looks: a health round, or the doctor at nodes without one."""
+"""Declares a snapshot store rule for both `health` and `doctor`. The rule function takes `(facts, now)`."""
 pods_api = rules_on((ClusterRound, HostsObservation), _asked_for_pods)
-"""On what the Kubernetes API answered when it was asked for the StatefulSet, or on why it did not."""
+"""Declares a rule that runs even if the StatefulSet query failed. The rule function takes `(report, failure)`."""
 statefulset = rules_on((ClusterRound, HostsObservation), _statefulset)
-"""On a StatefulSet that is there, whoever looks."""
+"""Declares a rule that runs if the StatefulSet exists. The rule function takes `(observation, statefulset)`."""
 nodes = rules_on(ControlPlaneObservation)
-"""On a control plane, however its nodes are reached."""
+"""Declares a `doctor` rule that runs once on any platform. The rule function takes `(observation)`."""
 hosts = rules_on(HostsObservation)
-host = rules_on(HostsObservation, lambda seen: ((node.name, seen, node) for node in seen.nodes))
+"""Declares a `doctor` rule that runs once on platforms other than Talos. The rule function takes `(observation)`."""
+host = rules_on(HostsObservation, _host_calls)
+"""Declares a `doctor` rule that runs for each non-Talos node. The rule function takes `(observation, node)`."""
 talos = rules_on(TalosObservation)
-talos_node = rules_on(TalosObservation, lambda seen: ((node.address, seen, node) for node in seen.control_planes))
-talos_machine = rules_on(TalosObservation, lambda seen: ((node.address, seen, node) for node in seen.nodes))
-"""Asked of workers, too, where they are among the nodes."""
+"""Declares a `doctor` rule that runs once for a Talos cluster. The rule function takes `(observation)`."""
+talos_node = rules_on(TalosObservation, _talos_node_calls)
+"""Declares a rule that runs for each Talos control plane node. The rule function takes `(observation, node)`."""
+talos_machine = rules_on(TalosObservation, _talos_machine_calls)
+"""Declares a rule that runs for each Talos node, including workers. The rule function takes `(observation, node)`."""
 
 
 def listing(values: Iterable[object]) -> str:
-    """Return evidence that has several values as one text."""
     return ", ".join(str(value) for value in values)

@@ -1,26 +1,21 @@
-"""Rules on what the store tells: snapshots in time, proven and within reach, objectives, the log of changes, who wrote
-what, and backups that another tool writes.
+"""Rules for the snapshot store: snapshots, drills, objectives, the change log, signatures and external backups.
 
-- What is found is decided elsewhere, so that commands say the same: domain/snapshots/judgement.py,
-  domain/readiness/objectives.py, domain/changes/recording.py and domain/watched/judgement.py. What is not proven does
-  not count.
-- The doctor runs them too. Where it makes no health round, three facts have codes of its own: `backup.store`,
-  `backup.none` and `backup.old`.
-- A cluster that has less than a snapshot of it is compared by revisions, which only ever grow. Later snapshots of what
-  is left do not end the finding, nor does another cluster id (domain/snapshots/new_beginning.py).
-- A vanished share of all keys is reported with the snapshot that still has them (domain/snapshots/tripwire.py).
+Most rules wrap an evaluation from another domain package, so that all commands report the same result. Only verified
+snapshots count as backups.
+
+`doctor` also runs the store rules. If it does not run a health check, it reports `backup.store`, `backup.none` and
+`backup.old` instead of `store.unreachable`, `snapshot.never` and `snapshot.stale`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.changes.recording import judge_changes
 from etcd_dr.domain.cluster import EtcdVersion, MemberStatus, id_text
-from etcd_dr.domain.documents import chosen_document
-from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
@@ -46,7 +41,7 @@ from etcd_dr.domain.watched.judgement import judge_files, judge_padding
 from etcd_dr.hints import ShellCommand, hint
 
 _SETTLED = timedelta(minutes=1)
-"""By then every member that follows has applied what a snapshot has."""
+"""The time after which every healthy follower is assumed to have applied all revisions in a snapshot."""
 _CHECKED = "The change log in the store and the operator's recording status."
 _RUNBOOK = "Find out why changes are not being recorded. See `etcd-dr docs runbooks/changes`."
 _MOST_NAMED = 5
@@ -55,6 +50,38 @@ _RTO_CODES = {
     ObjectiveStatus.AT_RISK: "objective.rto_at_risk",
     ObjectiveStatus.UNKNOWN: "objective.rto_unmeasured",
 }
+
+
+def _match_from_evaluation(
+    evaluation: Judgement, evidence: Mapping[str, EvidenceValue], *, about: str = "", code: str = ""
+) -> Found:
+    return Found(
+        evaluation.summary,
+        evaluation.next_step,
+        evidence=evidence,
+        about=about,
+        code=code or evaluation.code,
+        severity=evaluation.severity,
+    )
+
+
+def _match_from_finding(finding: Finding) -> Found:
+    return Found(
+        finding.summary, finding.next_step, evidence=finding.evidence, code=finding.code, severity=finding.severity
+    )
+
+
+def _rounded_seconds(duration: timedelta | None) -> float | None:
+    return round(duration.total_seconds(), 3) if duration is not None else None
+
+
+def _format_timestamp(timestamp: datetime | None) -> str | None:
+    return exact_time_document(timestamp) if timestamp is not None else None
+
+
+def _newest_verified_id(facts: SnapshotFacts) -> str | None:
+    snapshot = facts.catalogue.newest_proven
+    return str(snapshot.id) if snapshot is not None else None
 
 
 @rule.store(
@@ -74,13 +101,13 @@ _RTO_CODES = {
     ),
 )
 def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    finding = judge_hidden(facts.catalogue)
-    if finding is None:
+    evaluation = judge_hidden(facts.catalogue)
+    if evaluation is None:
         return
     evidence: dict[str, str | int] = {"store": facts.store}
-    if ids := finding.snapshot_ids:
+    if ids := evaluation.snapshot_ids:
         evidence |= {"snapshots": len(ids), "snapshot_ids": listing(ids[:_MOST_NAMED])}
-    yield Found.of(finding, evidence=evidence)
+    yield _match_from_evaluation(evaluation, evidence)
 
 
 @rule.store(
@@ -106,8 +133,12 @@ def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 )
 def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     for problem in facts.lifecycle_problems:
-        yield Found.of(
-            problem, evidence={"store": facts.store, "rule_id": problem.rule_id}, about=problem.rule_id or ""
+        yield Found(
+            problem.summary,
+            problem.next_step,
+            evidence={"store": facts.store, "rule_id": problem.rule_id},
+            about=problem.rule_id or "",
+            code=problem.code,
         )
 
 
@@ -149,9 +180,7 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
                 "Then inspect the damaged snapshot:",
                 ShellCommand(f"etcd-dr snapshot show {newest.id}"),
             ),
-            evidence=chosen_document(
-                facts, "store snapshot_id=catalogue.newest.id newest_proven=catalogue.newest_proven.id"
-            ),
+            evidence={"store": facts.store, "snapshot_id": str(newest.id), "newest_proven": _newest_verified_id(facts)},
         )
 
 
@@ -165,13 +194,17 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
-def never(seen: ClusterRound) -> Iterator[Found]:
-    facts = seen.snapshots
-    judged = _nothing_proven(seen.snapshots, seen.now)
-    if facts is not None and judged is not None:
-        evidence = {"store": facts.store, "snapshots": len(facts.catalogue.everything)}
-        evidence |= chosen_document(facts, "interval_seconds=interval since=watching_since")
-        yield Found.of(judged.where_watched(is_watched=facts.is_watched), evidence=evidence)
+def never(check: ClusterRound) -> Iterator[Found]:
+    facts = check.snapshots
+    evaluation = _nothing_proven(check.snapshots, check.now)
+    if facts is not None and evaluation is not None:
+        evidence: dict[str, EvidenceValue] = {
+            "store": facts.store,
+            "snapshots": len(facts.catalogue.everything),
+            "interval_seconds": _rounded_seconds(facts.interval),
+            "since": _format_timestamp(facts.watching_since),
+        }
+        yield _match_from_evaluation(evaluation.where_watched(is_watched=facts.is_watched), evidence)
 
 
 def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
@@ -198,11 +231,16 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
     )
 )
 def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
-    judged = judge_clock(facts.catalogue, now=now)
-    if judged is not None:
-        keys = "store snapshot_id=catalogue.newest_proven.id said_at=catalogue.newest_proven.summary.taken_at"
-        evidence = chosen_document(facts, keys)
-        yield Found.of(judged, evidence=evidence | {"now": exact_time_document(now)})
+    evaluation = judge_clock(facts.catalogue, now=now)
+    if evaluation is not None:
+        newest = facts.catalogue.newest_proven
+        evidence = {
+            "store": facts.store,
+            "snapshot_id": _newest_verified_id(facts),
+            "said_at": exact_time_document(newest.summary.taken_at) if newest is not None else None,
+            "now": exact_time_document(now),
+        }
+        yield _match_from_evaluation(evaluation, evidence)
 
 
 @rule.cluster(
@@ -215,28 +253,30 @@ def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
-def stale(seen: ClusterRound) -> Iterator[Found]:
-    facts = seen.snapshots
-    judged = _too_old(seen.snapshots, seen.now)
-    if facts is not None and judged is not None and judged.age is not None:
-        evidence = chosen_document(facts, "store snapshot_id=catalogue.newest_proven.id")
-        evidence |= {"age_seconds": round(judged.age.total_seconds())}
-        evidence |= chosen_document(facts, "interval_seconds=interval")
-        yield Found.of(judged.where_watched(is_watched=facts.is_watched), evidence=evidence)
+def stale(check: ClusterRound) -> Iterator[Found]:
+    facts = check.snapshots
+    evaluation = _too_old(check.snapshots, check.now)
+    if facts is not None and evaluation is not None and evaluation.age is not None:
+        evidence: dict[str, EvidenceValue] = {
+            "store": facts.store,
+            "snapshot_id": _newest_verified_id(facts),
+            "age_seconds": round(evaluation.age.total_seconds()),
+            "interval_seconds": _rounded_seconds(facts.interval),
+        }
+        yield _match_from_evaluation(evaluation.where_watched(is_watched=facts.is_watched), evidence)
 
 
 def _too_old(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
-    if (
-        facts is None
-        or facts.failure is not None
-        or facts.proven_at is None
-        or facts.catalogue.new_beginning is not None
-    ):
-        return None  # where the cluster began anew, another snapshot brings nothing back
-    judged = judge_age(
+    if facts is None or facts.failure is not None or facts.proven_at is None:
+        return None
+    if facts.catalogue.new_beginning is not None:
+        # The cluster was bootstrapped again with empty data, so a newer snapshot would not help.
+        return None
+    evaluation = judge_age(
         facts.proven_at, now=now, interval=facts.interval, thresholds=facts.thresholds, is_external=facts.is_watched
     )
-    return None if judged.is_well or judged.age is None else judged  # `clock` says why there is none
+    # If the age is unknown, the `snapshot.clock` finding explains why.
+    return None if evaluation.is_well or evaluation.age is None else evaluation
 
 
 @rule.store(
@@ -272,10 +312,11 @@ def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     )
 )
 def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    closed = closed_in(facts.catalogue)
-    if closed is not None:
-        severity = Severity.CRITICAL if closed.is_everywhere else Severity.WARNING
-        yield Found.of(closed, evidence={"files": listing(closed.files)}, severity=severity)
+    undecryptable = closed_in(facts.catalogue)
+    if undecryptable is not None:
+        severity = Severity.CRITICAL if undecryptable.is_everywhere else Severity.WARNING
+        evidence = {"files": listing(undecryptable.files)}
+        yield Found(undecryptable.summary, undecryptable.next_step, evidence=evidence, severity=severity)
 
 
 @rule.store(
@@ -297,16 +338,19 @@ def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     if facts.failure is not None:
         return
-    stored = facts.catalogue
+    catalogue = facts.catalogue
     max_age = facts.drill_max_age
-    judged = judge_drills(stored, now=now, max_age=max_age, watching_since=facts.watching_since)
-    if stored.failed_drill is not None:
-        about = str(stored.failed_drill[0].id)
-        yield Found.of(judged, evidence={"store": facts.store, "snapshot_id": about}, about=about)
-    elif max_age is not None and not judged.is_well and stored.newest_proven is not None:
-        evidence = chosen_document(facts, "store drilled_at=catalogue.last_good_drill_at")
-        evidence |= chosen_document(judged, "max_age_seconds=limit")
-        yield Found.of(judged, evidence=evidence, code="drill.stale")
+    evaluation = judge_drills(catalogue, now=now, max_age=max_age, watching_since=facts.watching_since)
+    if catalogue.failed_drill is not None:
+        snapshot_id = str(catalogue.failed_drill[0].id)
+        yield _match_from_evaluation(evaluation, {"store": facts.store, "snapshot_id": snapshot_id}, about=snapshot_id)
+    elif max_age is not None and not evaluation.is_well and catalogue.newest_proven is not None:
+        evidence: dict[str, EvidenceValue] = {
+            "store": facts.store,
+            "drilled_at": _format_timestamp(catalogue.last_good_drill_at),
+            "max_age_seconds": _rounded_seconds(evaluation.limit),
+        }
+        yield _match_from_evaluation(evaluation, evidence, code="drill.stale")
 
 
 @rule.cluster(
@@ -317,8 +361,8 @@ def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
         "Run `etcd-dr snapshot list` to see the error.",
     )
 )
-def store_unreachable(seen: ClusterRound) -> Iterator[Found]:
-    facts = seen.snapshots
+def store_unreachable(check: ClusterRound) -> Iterator[Found]:
+    facts = check.snapshots
     if facts is not None and facts.failure is not None:
         yield Found(
             f"cannot read the store, so the age of the snapshots is unknown: {facts.failure.message}",
@@ -337,45 +381,58 @@ def store_unreachable(seen: ClusterRound) -> Iterator[Found]:
         "Do not delete anything until you know the cause. Run `etcd-dr recover assess` to see which data is available.",
     )
 )
-def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
-    """Without a quorum a silent member may have the rest. Talos tells no revision, which is 0 then."""
-    facts = seen.snapshots
-    statuses = [status for _, status in seen.view.statuses]
-    if facts is None or not statuses or not all(s.revision for s in statuses) or not seen.quorum.verdict.is_held:
+def older_than_snapshot(check: ClusterRound) -> Iterator[Found]:
+    """Report a cluster that has lost data since a snapshot was taken.
+
+    The rule compares revisions, which normally never decrease. Neither a later snapshot of the remaining data nor a new
+    cluster ID clears the finding. The rule is skipped without quorum, because an unreachable member may have the
+    missing data. It is also skipped if a revision is 0, which means that the Talos API did not report it.
+    """
+    facts = check.snapshots
+    statuses = [status for _, status in check.view.statuses]
+    if (
+        facts is None
+        or not statuses
+        or not all(status.revision for status in statuses)
+        or not check.quorum.verdict.is_held
+    ):
         return
     leading = max(statuses, key=lambda status: (status.revision, status.raft_applied_index))
-    at = leading.revision
+    revision = leading.revision
     cluster_id = leading.cluster_id
-    entries = leading.raft_applied_index
-    good = facts.good
-    begun = facts.catalogue.new_beginning
-    began_anew = lacks_its_data(good, begun, cluster_id=cluster_id, revision=at, entries=entries)
-    stored = good.summary if began_anew and good else facts.highest.get(id_text(cluster_id))
-    if stored is None:
+    applied_index = leading.raft_applied_index
+    last_good = facts.good
+    rebootstrap = facts.catalogue.new_beginning
+    was_rebootstrapped = lacks_its_data(
+        last_good, rebootstrap, cluster_id=cluster_id, revision=revision, entries=applied_index
+    )
+    snapshot = last_good.summary if was_rebootstrapped and last_good else facts.highest.get(id_text(cluster_id))
+    if snapshot is None:
         return
-    before = stored.revision
-    age = time_since(stored.taken_at, now=seen.now)
-    # What was saved meanwhile is ahead of what members said. No lag is half of all that was ever written.
-    may_lag = at <= before <= 2 * at and stored.cluster_id == id_text(cluster_id)
+    snapshot_revision = snapshot.revision
+    age = time_since(snapshot.taken_at, now=check.now)
+    # A very recent snapshot can be ahead of the member statuses. A gap of more than half of all revisions is too large
+    # to be explained that way.
+    may_lag = revision <= snapshot_revision <= 2 * revision and snapshot.cluster_id == id_text(cluster_id)
     if may_lag and age is not None and age < _SETTLED:
         return
-    if began_anew or at < before:
-        keep = hint(
+    if was_rebootstrapped or revision < snapshot_revision:
+        pin_hint = hint(
             "Pin the snapshot so that retention does not delete it:",
-            ShellCommand(f"etcd-dr snapshot pin {stored.id}"),
+            ShellCommand(f"etcd-dr snapshot pin {snapshot.id}"),
             "If the cluster was restored intentionally, take and pin a new snapshot to acknowledge the restore:",
             ShellCommand("etcd-dr snapshot save"),
             ShellCommand("etcd-dr snapshot pin latest"),
         )
-        if begun is not None:  # then retention keeps it
-            keep = hint(
+        if rebootstrap is not None:  # Retention already protects the old snapshot in this case.
+            pin_hint = hint(
                 "If the cluster was emptied intentionally, acknowledge the data loss by pinning the first snapshot "
                 "taken afterward:",
-                ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
+                ShellCommand(f"etcd-dr snapshot pin {rebootstrap.first.id}"),
             )
         yield Found(
-            f"data loss: the cluster (revision {at}) is missing data that is in snapshot {stored.id} (revision "
-            f"{before})",
+            f"data loss: the cluster (revision {revision}) is missing data that is in snapshot {snapshot.id} (revision "
+            f"{snapshot_revision})",
             hint(
                 "The cluster was bootstrapped again with empty data, lost its data, or was restored without a "
                 "revision bump.",
@@ -383,9 +440,14 @@ def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
                 "an unmounted disk or may have been moved aside.",
                 "List the recovery methods and the data that each would lose:",
                 ShellCommand("etcd-dr recover assess"),
-                keep,
+                pin_hint,
             ),
-            evidence={"store": facts.store, "snapshot_id": stored.id, "snapshot_revision": before, "revision": at},
+            evidence={
+                "store": facts.store,
+                "snapshot_id": snapshot.id,
+                "snapshot_revision": snapshot_revision,
+                "revision": revision,
+            },
         )
 
 
@@ -400,25 +462,30 @@ def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
     )
 )
 def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    trip = facts.trip
-    if trip is None:
+    deletion = facts.trip
+    if deletion is None:
         return
-    fall = trip.fall
-    where = f", mostly in {' and '.join(fall.namespaces)}" if fall.namespaces else ""
+    drop = deletion.fall
+    location = f", mostly in {' and '.join(drop.namespaces)}" if drop.namespaces else ""
     yield Found(
-        f"mass deletion: {fall.percent:.0f}% of all keys were deleted{where} (from {fall.keys_before} at "
-        f"{fall.before_at:%H:%M} to {fall.keys_after} at {fall.at:%Y-%m-%d %H:%M} UTC)",
+        f"mass deletion: {drop.percent:.0f}% of all keys were deleted{location} (from {drop.keys_before} at "
+        f"{drop.before_at:%H:%M} to {drop.keys_after} at {drop.at:%Y-%m-%d %H:%M} UTC)",
         hint(
-            f"Snapshot {trip.snapshot_id} contains the deleted keys and is pinned. If the deletion was "
+            f"Snapshot {deletion.snapshot_id} contains the deleted keys and is pinned. If the deletion was "
             "unintentional, stop the client that is deleting keys. See `etcd-dr docs mass-deletion` for the full "
             "procedure.",
-            undo_step(fall),
+            undo_step(drop),
             "If the deletion was intentional, acknowledge it by unpinning the snapshot:",
-            ShellCommand(f"etcd-dr snapshot unpin {trip.snapshot_id}"),
+            ShellCommand(f"etcd-dr snapshot unpin {deletion.snapshot_id}"),
         ),
-        evidence=chosen_document(fall, "keys_before keys_after")
-        | {"lost_percent": round(fall.percent, 1), "namespaces": listing(fall.namespaces) or None}
-        | chosen_document(trip, "pinned_id=snapshot_id next_id"),
+        evidence={
+            "keys_before": drop.keys_before,
+            "keys_after": drop.keys_after,
+            "lost_percent": round(drop.percent, 1),
+            "namespaces": listing(drop.namespaces) or None,
+            "pinned_id": deletion.snapshot_id,
+            "next_id": deletion.next_id,
+        },
     )
 
 
@@ -430,8 +497,8 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "Grant the role read permission on all keys, or set `tripwire.enabled: false`.",
     )
 )
-def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
-    failure = seen.snapshots.keys_failure if seen.snapshots is not None else None
+def keys_uncounted(check: ClusterRound) -> Iterator[Found]:
+    failure = check.snapshots.keys_failure if check.snapshots is not None else None
     if failure is not None:
         yield Found(
             "cannot detect mass deletions between snapshots because etcd-dr lacks permission to count keys: "
@@ -468,9 +535,9 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
         "The list of snapshots in the store.",
     ),
 )
-def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
-    facts = seen.snapshots
-    now = seen.taken_at
+def backup(observation: ControlPlaneObservation) -> Iterator[Found]:
+    facts = observation.snapshots
+    now = observation.taken_at
     if facts is None:
         return
     if facts.failure is not None:
@@ -480,19 +547,21 @@ def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
             evidence={"error_code": facts.failure.code},
             code="backup.store",
         )
-    elif (judged := _nothing_proven(facts, now)) is not None:
+    elif (evaluation := _nothing_proven(facts, now)) is not None:
         next_step = hint(
-            judged.next_step,
+            evaluation.next_step,
             "If etcd is not responding, copy its database file instead:",
             ShellCommand("etcd-dr snapshot save --disaster-copy"),
         )
-        yield Found.of(
-            replace(judged, next_step=next_step), evidence={"count": len(facts.catalogue.snapshots)}, code="backup.none"
+        yield _match_from_evaluation(
+            replace(evaluation, next_step=next_step), {"count": len(facts.catalogue.snapshots)}, code="backup.none"
         )
-    elif (judged := _too_old(facts, now)) is not None and judged.age is not None:
-        evidence = chosen_document(facts, "snapshot=catalogue.newest_proven.id")
-        evidence |= {"age_hours": round(judged.age / timedelta(hours=1), 1)}
-        yield Found.of(judged, evidence=evidence, code="backup.old")
+    elif (evaluation := _too_old(facts, now)) is not None and evaluation.age is not None:
+        evidence: dict[str, EvidenceValue] = {
+            "snapshot": _newest_verified_id(facts),
+            "age_hours": round(evaluation.age / timedelta(hours=1), 1),
+        }
+        yield _match_from_evaluation(evaluation, evidence, code="backup.old")
 
 
 @rule.store(
@@ -513,8 +582,12 @@ def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
 def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rpo = facts.objectives.rpo if facts.objectives else None
     if rpo is not None and rpo.status in (ObjectiveStatus.BROKEN, ObjectiveStatus.AT_RISK):
-        keys = "snapshot_id age_seconds=age projected_seconds=projected objective_seconds=objective"
-        evidence = chosen_document(rpo, keys)
+        evidence: dict[str, EvidenceValue] = {
+            "snapshot_id": rpo.snapshot_id,
+            "age_seconds": _rounded_seconds(rpo.age),
+            "projected_seconds": _rounded_seconds(rpo.projected),
+            "objective_seconds": _rounded_seconds(rpo.objective),
+        }
         code = "objective.rpo_broken" if rpo.status is ObjectiveStatus.BROKEN else "objective.rpo_at_risk"
         yield Found(rpo.reason, rpo.next_step, evidence=evidence, code=code)
 
@@ -562,8 +635,7 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         return
     yield Found(
         f"the RPO was missed for a total of {long_duration(history.missed)} since {history.since:%Y-%m-%d}, which "
-        "exhausts the error "
-        f"budget of {long_duration(history.allowed)}",
+        f"exhausts the error budget of {long_duration(history.allowed)}",
         hint(
             "Show the RPO history and the longest gap:",
             ShellCommand("etcd-dr objectives"),
@@ -603,8 +675,13 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rto = facts.objectives.rto if facts.objectives else None
     if rto is not None and rto.status in _RTO_CODES:
-        keys = "snapshot_id expected_seconds=expected measured_seconds=measured objective_seconds=objective basis"
-        evidence = chosen_document(rto, keys)
+        evidence: dict[str, EvidenceValue] = {
+            "snapshot_id": rto.snapshot_id,
+            "expected_seconds": _rounded_seconds(rto.expected),
+            "measured_seconds": _rounded_seconds(rto.measured),
+            "objective_seconds": _rounded_seconds(rto.objective),
+            "basis": rto.basis.value if rto.basis is not None else None,
+        }
         yield Found(rto.reason, rto.next_step, evidence=evidence, code=_RTO_CODES[rto.status])
 
 
@@ -654,8 +731,8 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.changes is None:
         return
-    proven_at = facts.proven_at or (facts.changes.times[-1].since if facts.changes.times else None)
-    yield from map(Found.of, judge_changes(facts.changes, proven_at=proven_at))
+    verified_at = facts.proven_at or (facts.changes.times[-1].since if facts.changes.times else None)
+    yield from map(_match_from_finding, judge_changes(facts.changes, proven_at=verified_at))
 
 
 @rule.member(
@@ -668,10 +745,10 @@ def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "Upgrade the members to a newer patch release.",
     )
 )
-def lossy_member(seen: ClusterRound, _endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
-    known = seen.snapshots.changes if seen.snapshots is not None else None
+def lossy_member(check: ClusterRound, _endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+    changes = check.snapshots.changes if check.snapshots is not None else None
     version = EtcdVersion.parse(status.version)
-    if known is None or not known.terms.is_enabled or version is None or not version.may_lose_events:
+    if changes is None or not changes.terms.is_enabled or version is None or not version.may_lose_events:
         return
     yield Found(
         f"etcd {version} can silently drop watch events after a compaction; if it does, the next snapshot detects a "
@@ -716,10 +793,14 @@ def lossy_member(seen: ClusterRound, _endpoint: EndpointObservation, status: Mem
     ),
 )
 def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    for judged in judge_signatures(facts.catalogue):
-        ids = judged.snapshot_ids
-        evidence = {"store": facts.store, "snapshots": len(ids), "snapshot_ids": listing(ids[:_MOST_NAMED])}
-        yield Found.of(judged, evidence=evidence)
+    for evaluation in judge_signatures(facts.catalogue):
+        ids = evaluation.snapshot_ids
+        evidence: dict[str, EvidenceValue] = {
+            "store": facts.store,
+            "snapshots": len(ids),
+            "snapshot_ids": listing(ids[:_MOST_NAMED]),
+        }
+        yield _match_from_evaluation(evaluation, evidence)
 
 
 @rule.store(
@@ -755,5 +836,5 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 def watched_files(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.watched is None or facts.failure is not None:
         return
-    yield from map(Found.of, judge_files(facts.watched, good_at=facts.proven_at))
-    yield from map(Found.of, judge_padding(facts.catalogue))
+    yield from map(_match_from_finding, judge_files(facts.watched, good_at=facts.proven_at))
+    yield from map(_match_from_finding, judge_padding(facts.catalogue))
