@@ -1,11 +1,8 @@
-"""Rules on the disk: the data directory, the room under it, how fast it writes, and how large the database is.
+"""Rules for the data directory, disk space, disk latency and database size.
 
-- A percentile is the upper bound of its bucket. Of too few observations it is none, but a disk that is slow half of the
-  times has few, and is found by that half.
-- What counts of a histogram is what was observed since an earlier reading of the same process (`latency`, for messages
-  between members too). Without one, or with one of a moment ago and too few observations since, everything since the
-  start is judged. A few slow ones while a cluster was set up weigh heavily in that: so it is said to be of that time,
-  and is critical only where the few that are new are as slow.
+Latency percentiles are the upper bounds of histogram buckets. A histogram that covers the entire life of the process
+can be dominated by slow writes during cluster setup. A finding based on such a histogram is labeled accordingly, and is
+critical only if the newest samples are also slow.
 """
 
 from __future__ import annotations
@@ -33,16 +30,19 @@ from etcd_dr.hints import ShellCommand, hint
 HOW_IT_IS_NOW = hint(
     "To measure the current value, monitor the cluster for a minute:", ShellCommand("etcd-dr health --watch")
 )
-"""What to do first about something that was counted since the start."""
+"""The first step to suggest if a measurement covers the entire time since etcd started."""
 
-_MOMENT_SECONDS = 10.0  # two readings so close to each other clear nothing by showing little
+_MOMENT_SECONDS = 10.0  # A shorter window with few samples does not show that the latency has recovered.
 _LEAST_AS_SLOW = 2
 
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """What can be judged. `window_seconds` None: since the process' start; `newest` then is what came
-    in the last moment."""
+    """A latency histogram and the period that it covers.
+
+    If `window_seconds` is None, `observed` covers the time since the process started, and `newest` holds any samples
+    from the last few seconds.
+    """
 
     observed: Histogram
     window_seconds: float | None = None
@@ -53,7 +53,7 @@ class Latency:
         return self.window_seconds is None
 
     def is_now_over(self, limit: float) -> bool:
-        """Tell whether a percentile over this limit says how it is now, and not only how it was at some time."""
+        """Return whether a percentile above `limit` reflects the current latency and not just an earlier spike."""
         if not self.is_since_start:
             return True
         within = max((count for bound, count in self.newest.buckets if bound <= limit), default=0.0)
@@ -62,23 +62,26 @@ class Latency:
 
 
 def latency(
-    seen: ClusterRound,
+    check: ClusterRound,
     endpoint: EndpointObservation,
     read: Callable[[MemberMetrics], Histogram],
     *,
     min_samples: float,
 ) -> Latency:
-    """Return what one histogram of a member says of late, or since its start; nothing observed where
-    it has no metrics."""
+    """Return the samples that a member's histogram gained since an earlier reading of the same process.
+
+    If there is no earlier reading, or it is too recent to provide `min_samples`, return all samples since the process
+    started. The result is empty if the member's metrics are unavailable.
+    """
     metrics = endpoint.http.metrics.value
     if metrics is None:
         return Latency(Histogram())
-    for taken_at, answer in seen.past.get(seen.view.member_id(endpoint), ()):
-        seconds = (seen.now - taken_at).total_seconds()
-        before = answer.http.metrics.value
+    for taken_at, earlier in check.past.get(check.view.member_id(endpoint), ()):
+        seconds = (check.now - taken_at).total_seconds()
+        before = earlier.http.metrics.value
         if before is None or before.process_started_at != metrics.process_started_at:
             continue
-        if seconds > seen.thresholds.disk_window_seconds:
+        if seconds > check.thresholds.disk_window_seconds:
             continue
         recent = read(metrics).since(read(before))
         if recent.count < min_samples and seconds < _MOMENT_SECONDS:
@@ -93,73 +96,75 @@ _FIND_GROWTH = hint(
 )
 _OVER_NETWORK = ("nfs", "nfs4", "cifs", "smb2", "fuseblk", "fuse", "ceph", "glusterfs")
 _IN_MEMORY = ("tmpfs", "ramfs")
-_ROOM_TO_WRITE = 256 << 20  # four files of the WAL
+_ROOM_TO_WRITE = 256 << 20  # The size of four WAL files.
 
 
-_FEW_REVISIONS = 3  # written between the last compaction and the alarm
-_ALIVE_SHARE = 0.8  # of the quota: what compacting and defragmenting leave is too much for it
+# Allows for a few writes between the last compaction and the NOSPACE alarm.
+_FEW_REVISIONS = 3
+# If live data uses this share of the quota, compaction and defragmentation will not free enough space.
+_ALIVE_SHARE = 0.8
 
 
-def make_room(seen: ClusterRound) -> str:
-    """Return the next step against the alarm NOSPACE: commands in the order in which they help, then caveats.
+def make_room(check: ClusterRound) -> str:
+    """Return a hint with the commands that clear a NOSPACE alarm, followed by any caveats.
 
-    - A member whose file is still above its quota raises the alarm again at the next write. So old revisions go first,
-      then each member's free pages, the leader's last, and the alarm after that.
-    - kube-apiserver, which compacts every five minutes, cannot do it now: it begins with a write (k8s.io/apiserver,
-      storage/etcd3/compact.go). Nothing was written since the alarm, so whoever watches has seen the newest revision.
+    A member whose database still exceeds its quota raises the alarm again on the next write. The commands therefore
+    compact first, then defragment each member (the leader last), and only then disarm the alarm.
+
+    kube-apiserver cannot compact during the alarm, because its compaction starts with a write (k8s.io/apiserver,
+    storage/etcd3/compact.go). Compacting to the newest revision is safe for watchers, because nothing has been written
+    since the alarm was raised.
     """
-    commands = seen.commands
-    statuses = seen.view.statuses
-    members = sorted(statuses, key=lambda each: each[1].is_leader)
+    commands = check.commands
+    statuses = check.view.statuses
+    members = sorted(statuses, key=lambda pair: pair[1].is_leader)
     first = next((endpoint for endpoint, status in members if not status.is_learner), members[0][0]).endpoint
     revision = max(status.revision for _, status in statuses)
     raise_quota = (
         "increase --quota-backend-bytes on every member (etcd recommends at most 8 GiB). Set the flag in "
         f"{commands.settings}"
     )
-    alive = next((seen.view.label_of(endpoint) for endpoint, status in members if _is_alive(endpoint, status)), "")
-    silent = listing(row.label for row in seen.view.listed if row.seen is None and row.has_started)
-    sentences = (
-        (
-            alive,
-            (
-                f"The history is already compacted, but live data still uses most of the quota on {alive}. To "
-                f"prevent another alarm, delete unneeded data, or {raise_quota}."
-            ),
-        ),
-        (
-            commands.compacts,
-            (
-                "Compact manually, because kube-apiserver cannot compact while the alarm is active. Compaction "
-                "removes only overwritten and deleted data."
-            ),
-        ),
-        (
-            not commands.compacts,
-            (
-                "After you disarm the alarm, kube-apiserver compacts the history within five minutes. Wait for "
-                "the compaction, then defragment again. To include these steps in `etcd-dr recover plan`, add "
-                "the etcd certificates to the configuration."
-            ),
-        ),
-        (silent, f"Defragment each unreachable member ({silent}) as soon as it responds."),
-        (not alive, f"If the alarm returns, the data itself is too large. Delete some data, or {raise_quota}."),
+    full_member = next(
+        (check.view.label_of(endpoint) for endpoint, status in members if _is_alive(endpoint, status)), ""
     )
-    said = [sentence for holds, sentence in sentences if holds]
+    unreachable = listing(row.label for row in check.view.listed if row.seen is None and row.has_started)
+
+    caveats = []
+    if full_member:
+        caveats.append(
+            f"The history is already compacted, but live data still uses most of the quota on {full_member}. To "
+            f"prevent another alarm, delete unneeded data, or {raise_quota}."
+        )
+    if commands.compacts:
+        caveats.append(
+            "Compact manually, because kube-apiserver cannot compact while the alarm is active. Compaction "
+            "removes only overwritten and deleted data."
+        )
+    else:
+        caveats.append(
+            "After you disarm the alarm, kube-apiserver compacts the history within five minutes. Wait for "
+            "the compaction, then defragment again. To include these steps in `etcd-dr recover plan`, add "
+            "the etcd certificates to the configuration."
+        )
+    if unreachable:
+        caveats.append(f"Defragment each unreachable member ({unreachable}) as soon as it responds.")
+    if not full_member:
+        caveats.append(f"If the alarm returns, the data itself is too large. Delete some data, or {raise_quota}.")
+
     defragment = [commands.defragment(endpoint.endpoint) for endpoint, _ in members]
     compact = [commands.compact(first, revision)] if commands.compacts else []
     steps = ["etcd-dr snapshot save", *compact, *defragment, commands.etcdctl(first, "alarm", "disarm")]
-    return hint("Run these commands in order:", *map(ShellCommand, steps), *said)
+    return hint("Run these commands in order:", *map(ShellCommand, steps), *caveats)
 
 
-def _defragment(seen: ClusterRound, endpoint: EndpointObservation) -> str:
-    """Return the command that defragments: ours, unless the cluster is too small for it."""
-    has_one_to_spare = (seen.quorum.voters or 0) >= FEWEST_WITH_TOLERANCE
-    return "etcd-dr members defragment" if has_one_to_spare else seen.commands.defragment(endpoint.endpoint)
+def _defragment(check: ClusterRound, endpoint: EndpointObservation) -> str:
+    """Return etcd-dr's defragmentation command, or the platform's command if the cluster has no fault tolerance."""
+    tolerates_failure = (check.quorum.voters or 0) >= FEWEST_WITH_TOLERANCE
+    return "etcd-dr members defragment" if tolerates_failure else check.commands.defragment(endpoint.endpoint)
 
 
 def _is_alive(endpoint: EndpointObservation, status: MemberStatus) -> bool:
-    """Whether the history was compacted up to now, and most of the quota is in use all the same."""
+    """Return whether most of the quota is in use even though the history is fully compacted."""
     quota = quota_bytes(endpoint)
     metrics = endpoint.http.metrics.value
     in_use = status.db_in_use_bytes
@@ -176,36 +181,36 @@ def _is_alive(endpoint: EndpointObservation, status: MemberStatus) -> bool:
         "Delete unneeded data, compact, and defragment. See `etcd-dr docs runbooks/space`.",
     )
 )
-def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
-    quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
+def near_quota(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+    quota = quota_bytes(endpoint) or check.thresholds.assumed_quota_bytes
     ratio = status.db_size_bytes / quota if quota else 0.0
-    if ratio < seen.thresholds.quota_warning_ratio:
+    if ratio < check.thresholds.quota_warning_ratio:
         return
     in_use = status.db_in_use_bytes
-    defrag = _defragment(seen, endpoint)
+    defrag = _defragment(check, endpoint)
     next_step = hint(
         _FIND_GROWTH,
         "Delete unneeded data and compact, or increase --quota-backend-bytes. Then defragment:",
         ShellCommand(defrag),
     )
-    if "NOSPACE" in {alarm.kind for alarm in raised_alarms(seen.view)}:
+    if "NOSPACE" in {alarm.kind for alarm in raised_alarms(check.view)}:
         next_step = "Follow the steps for the NOSPACE alarm (`alarm.nospace`). They free space on every member."
-    elif in_use is not None and in_use < seen.thresholds.fragmented_ratio * status.db_size_bytes:
+    elif in_use is not None and in_use < check.thresholds.fragmented_ratio * status.db_size_bytes:
         next_step = hint("Most of the database file is free space. Defragment to reclaim it:", ShellCommand(defrag))
-    elif seen.commands.compacts and not seen.commands.has_kubelet:
+    elif check.commands.compacts and not check.commands.has_kubelet:
         next_step = hint(
             _FIND_GROWTH,
             "Delete unneeded data, or increase --quota-backend-bytes. If this cluster backs Kubernetes, "
             "kube-apiserver compacts the history every five minutes. To reclaim space immediately, compact and "
             "defragment:",
-            ShellCommand(seen.commands.compact(endpoint.endpoint, status.revision)),
+            ShellCommand(check.commands.compact(endpoint.endpoint, status.revision)),
             ShellCommand(defrag),
         )
     yield Found(
         f"the database uses {ratio:.0%} of its quota; at 100%, the cluster rejects writes",
         next_step,
         evidence={"db_size_bytes": status.db_size_bytes, "db_in_use_bytes": in_use, "quota_bytes": int(quota)},
-        severity=Severity.CRITICAL if ratio >= seen.thresholds.quota_critical_ratio else Severity.WARNING,
+        severity=Severity.CRITICAL if ratio >= check.thresholds.quota_critical_ratio else Severity.WARNING,
     )
 
 
@@ -217,38 +222,41 @@ def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: Member
         "Find the client that is writing the data.",
     )
 )
-def growing(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
-    horizon = seen.thresholds.growth_horizon_seconds
-    quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
-    earlier = seen.oldest_within(endpoint, horizon)
+def growing(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+    horizon = check.thresholds.growth_horizon_seconds
+    quota = quota_bytes(endpoint) or check.thresholds.assumed_quota_bytes
+    earlier = check.oldest_within(endpoint, horizon)
     before = earlier[1].latest_status if earlier else None
     if earlier is None or before is None or not quota:
         return
-    seconds = (seen.now - earlier[0]).total_seconds()
-    grown = status.db_size_bytes - before.db_size_bytes
-    if seconds < seen.thresholds.growth_min_history_seconds or grown <= 0:
+    seconds = (check.now - earlier[0]).total_seconds()
+    grown_bytes = status.db_size_bytes - before.db_size_bytes
+    if seconds < check.thresholds.growth_min_history_seconds or grown_bytes <= 0:
         return
-    left_seconds = (quota - status.db_size_bytes) * seconds / grown
-    if left_seconds < horizon:
+    seconds_until_full = (quota - status.db_size_bytes) * seconds / grown_bytes
+    if seconds_until_full < horizon:
         yield Found(
-            f"at the current growth rate, the database will reach its quota in {max(0.0, left_seconds) / 3600:.1f} "
-            "hours",
+            f"at the current growth rate, the database will reach its quota in "
+            f"{max(0.0, seconds_until_full) / 3600:.1f} hours",
             hint(
                 "Find the client that is writing the data before etcd starts to reject writes.",
                 _FIND_GROWTH,
                 "To check the database size, run:",
-                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
+                ShellCommand(check.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
             ),
-            evidence={"grown_bytes": grown, "within_seconds": round(seconds), "quota_bytes": int(quota)},
+            evidence={"grown_bytes": grown_bytes, "within_seconds": round(seconds), "quota_bytes": int(quota)},
         )
 
 
-def needs_defragmentation(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> bool:
-    """Return whether a member is fragmented. If the quota is unknown, a NOSPACE alarm shows that the file has reached it."""
-    quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
-    if not quota and any(alarm.kind == "NOSPACE" for alarm in raised_alarms(seen.view)):
+def needs_defragmentation(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> bool:
+    """Return whether the member's database is fragmented.
+
+    If the quota is unknown and a NOSPACE alarm is active, the current file size is used as the quota.
+    """
+    quota = quota_bytes(endpoint) or check.thresholds.assumed_quota_bytes
+    if not quota and any(alarm.kind == "NOSPACE" for alarm in raised_alarms(check.view)):
         quota = status.db_size_bytes
-    return seen.thresholds.is_fragmented(status, quota=quota)
+    return check.thresholds.is_fragmented(status, quota=quota)
 
 
 @rule.member(
@@ -259,18 +267,18 @@ def needs_defragmentation(seen: ClusterRound, endpoint: EndpointObservation, sta
         "Defragment one member at a time. See `etcd-dr docs defragment`.",
     )
 )
-def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def fragmented(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     in_use = status.db_in_use_bytes
     size = status.db_size_bytes
-    if in_use is None or in_use >= seen.thresholds.fragmented_ratio * size:
-        return  # if such a file needs defragmentation, db.near_quota reports it
-    if needs_defragmentation(seen, endpoint, status):
+    if in_use is None or in_use >= check.thresholds.fragmented_ratio * size:
+        return  # If this file still needs defragmentation, `db.near_quota` reports it.
+    if needs_defragmentation(check, endpoint, status):
         yield Found(
             f"only {in_use / size:.0%} of the database file is in use",
             hint(
                 "Defragmentation blocks the member while it runs. Do not run it during a snapshot. Defragment one "
                 "member at a time, and the leader last:",
-                ShellCommand(_defragment(seen, endpoint)),
+                ShellCommand(_defragment(check, endpoint)),
             ),
             evidence={"db_size_bytes": size, "db_in_use_bytes": in_use},
         )
@@ -286,8 +294,8 @@ def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: Member
         may_pass=True,
     )
 )
-def slow_fsync(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    return _fsync(seen, endpoint)
+def slow_fsync(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+    return _fsync(check, endpoint)
 
 
 @rule.member(
@@ -299,58 +307,73 @@ def slow_fsync(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatu
         may_pass=True,
     )
 )
-def slow_commit(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    """Only where that says more than the log, which lies on the same disk."""
-    limits = (seen.thresholds.commit_advice_seconds, seen.thresholds.commit_warning_seconds, float("inf"))
-    said = max((found.severity.rank for found in _fsync(seen, endpoint) if found.severity), default=0)
-    for found in _latency(seen, endpoint, "backend commit", limits, lambda metrics: metrics.backend_commit):
-        if found.severity is not None and found.severity.rank > said:
-            yield found
+def slow_commit(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+    """Report slow backend commits, unless the WAL fsync finding for the same disk is at least as severe."""
+    limits = (check.thresholds.commit_advice_seconds, check.thresholds.commit_warning_seconds, float("inf"))
+    fsync_rank = max((match.severity.rank for match in _fsync(check, endpoint) if match.severity), default=0)
+    for match in _latency(check, endpoint, "backend commit", limits, lambda metrics: metrics.backend_commit):
+        if match.severity is not None and match.severity.rank > fsync_rank:
+            yield match
 
 
-def _fsync(seen: ClusterRound, endpoint: EndpointObservation) -> Iterator[Found]:
-    t = seen.thresholds
-    limits = (t.fsync_advice_seconds, t.fsync_warning_seconds, t.fsync_critical_seconds)
-    return _latency(seen, endpoint, "WAL fsync", limits, lambda metrics: metrics.wal_fsync)
+def _fsync(check: ClusterRound, endpoint: EndpointObservation) -> Iterator[Found]:
+    thresholds = check.thresholds
+    limits = (thresholds.fsync_advice_seconds, thresholds.fsync_warning_seconds, thresholds.fsync_critical_seconds)
+    return _latency(check, endpoint, "WAL fsync", limits, lambda metrics: metrics.wal_fsync)
 
 
-_SHARE_FOR_HALF = 0.2  # of the observations that a percentile needs
+_SHARE_FOR_HALF = 0.2  # The median needs only this share of the samples that the 99th percentile needs.
 
 
 def _latency(
-    seen: ClusterRound,
+    check: ClusterRound,
     endpoint: EndpointObservation,
-    what: str,
+    operation: str,
     limits: tuple[float, float, float],
     read: Callable[[MemberMetrics], Histogram],
 ) -> Iterator[Found]:
-    least = seen.thresholds.disk_min_samples
-    found = latency(seen, endpoint, read, min_samples=least)
-    (advice, warning, critical) = limits
-    count = found.observed.count
-    p99 = found.observed.quantile(0.99)
-    are_few = count < least
-    judged = found.observed.quantile(0.5 if are_few else 0.99)
-    if p99 is None or judged is None or count < least * _SHARE_FOR_HALF or judged <= (warning if are_few else advice):
+    min_samples = check.thresholds.disk_min_samples
+    measurement = latency(check, endpoint, read, min_samples=min_samples)
+    advice, warning, critical = limits
+    count = measurement.observed.count
+    p99 = measurement.observed.quantile(0.99)
+    # A very slow disk produces too few samples for a meaningful 99th percentile, so fall back to the median.
+    has_few_samples = count < min_samples
+    percentile = measurement.observed.quantile(0.5 if has_few_samples else 0.99)
+    threshold = warning if has_few_samples else advice
+    if p99 is None or percentile is None or count < min_samples * _SHARE_FOR_HALF or percentile <= threshold:
         return
-    is_critical = judged > critical and found.is_now_over(critical)
-    said = f"the p99 {what} latency is up to {p99 * 1000:.0f} ms"
-    if found.is_since_start:
-        said = f"the p99 {what} latency was up to {p99 * 1000:.0f} ms, measured since etcd started"
-        said += ", and is still that high" if is_critical else ""
+
+    is_critical = percentile > critical and measurement.is_now_over(critical)
+    if is_critical:
+        severity = Severity.CRITICAL
+    elif percentile > warning:
+        severity = Severity.WARNING
+    else:
+        severity = Severity.INFO
+
+    summary = f"the p99 {operation} latency is up to {p99 * 1000:.0f} ms"
+    if measurement.is_since_start:
+        summary = f"the p99 {operation} latency was up to {p99 * 1000:.0f} ms, measured since etcd started"
+        if is_critical:
+            summary += ", and is still that high"
     yield Found(
-        said,
+        summary,
         hint(
-            HOW_IT_IS_NOW if found.is_since_start and not is_critical else "",
+            HOW_IT_IS_NOW if measurement.is_since_start and not is_critical else "",
             "Give etcd a dedicated disk. Check what else writes to the disk, and measure its sync latency:",
             ShellCommand("iostat -x 5 3"),
             ShellCommand(
                 "fio --rw=write --ioengine=sync --fdatasync=1 --size=22m --bs=2300 --directory=DIR --name=etcd"
             ),
         ),
-        evidence={"p99_at_most_seconds": p99, "samples": count, "window_seconds": found.window_seconds}
-        | {"advice_seconds": advice},
-        severity=Severity.CRITICAL if is_critical else Severity.WARNING if judged > warning else Severity.INFO,
+        evidence={
+            "p99_at_most_seconds": p99,
+            "samples": count,
+            "window_seconds": measurement.window_seconds,
+            "advice_seconds": advice,
+        },
+        severity=severity,
     )
 
 
@@ -365,10 +388,11 @@ def _latency(
         "directory is empty or newly initialized.",
     )
 )
-def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    """An etcd that was started too early runs below the mount point, and goes on there until it is started anew.
+def data_not_mounted(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    """Report a node whose etcd disk is not mounted.
 
-    As a unit it has started only once it has a quorum, which is nothing to wait for here.
+    The hint also restarts etcd, because a running process would keep using the directory hidden under the mount point.
+    It uses `--no-block`, because the systemd unit does not finish starting until the cluster has quorum.
     """
     missing = node.missing_disk
     if missing is None:
@@ -376,7 +400,7 @@ def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found
     mount = f"mount {missing.mount_point}"
     if node.unit is not None:
         mount += f" && systemctl restart --no-block {node.unit.name}"
-    elif seen.has_kubelet and node.is_running:
+    elif observation.has_kubelet and node.is_running:
         mount += " && timeout 60 crictl stop $(crictl ps -q --name '^etcd$')"
     yield Found(
         f"{missing}; etcd's data is on the unmounted disk",
@@ -398,39 +422,39 @@ _MISSING, _DAMAGED = FAULTS[Cause.FILES_GONE].codes
 
 
 @rule.host(_MISSING)
-def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     data = node.data
     if data is None or not (data.is_empty or data.is_unused):
         return
-    said = "is empty" if data.exists else "does not exist"
+    problem = "is empty" if data.exists else "does not exist"
     if data.is_unused:
-        said = "contains only newly initialized files"
+        problem = "contains only newly initialized files"
     if node.is_running:
-        yield _deleted_under_etcd(node, data, said=said)
+        yield _deleted_under_etcd(node, data, said=problem)
         return
     moved = listing(data.moved_by_people)
-    aside = listing(data.kept_by_recoveries)
-    first = ""
+    moved_by_recovery = listing(data.kept_by_recoveries)
+    first_step = ""
     if moved:
-        said += f"; member data was found in {moved}"
-        first = hint(
+        problem += f"; member data was found in {moved}"
+        first_step = hint(
             f"First inspect the data in {moved}. To see how to move the data back, run:",
             ShellCommand("etcd-dr recover assess"),
         )
-    if aside:
-        said += f"; a recovery moved the previous data to {aside}"
-    others_have_theirs = any(
-        other.data is not None and not (other.data.is_empty or other.data.is_unused) for other in seen.nodes
+    if moved_by_recovery:
+        problem += f"; a recovery moved the previous data to {moved_by_recovery}"
+    other_node_has_data = any(
+        other.data is not None and not (other.data.is_empty or other.data.is_unused) for other in observation.nodes
     )
     yield Found(
-        f"the data directory {data.directory} {said}",
+        f"the data directory {data.directory} {problem}",
         hint(
-            first,
+            first_step,
             "Check that the disk is mounted and that the path is correct:",
             ShellCommand(node.command(f"findmnt -T {data.directory}")),
             ShellCommand(node.command(f"ls -la {data.directory}")),
             "At least one other node still has data. If this node's data is permanently lost, plan a recovery:"
-            if others_have_theirs
+            if other_node_has_data
             else "If the data is permanently lost, plan a restore from a snapshot:",
             ShellCommand("etcd-dr recover plan"),
         ),
@@ -439,7 +463,7 @@ def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(_DAMAGED)
-def data_damaged(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def data_damaged(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     data = node.data
     if data is None or not data.damage:
         return
@@ -451,7 +475,7 @@ def data_damaged(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "directory aside and replaces it:",
         ShellCommand("etcd-dr recover plan"),
     )
-    if has_only_its_log(data) and not seen.has_quorum:
+    if has_only_its_log(data) and not observation.has_quorum:
         next_step = hint(
             "Start etcd on this node first. The database is missing, but etcd may be able to rebuild it from the "
             "WAL at startup. If etcd exits again, plan a recovery:",
@@ -462,11 +486,19 @@ def data_damaged(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 def _deleted_under_etcd(node: NodeReport, data: DataState, *, said: str) -> Found:
     url = next(iter(node.etcd.urls("advertise-client-urls")), "URL") if node.etcd is not None else "URL"
-    parts = f"{data.directory}/member/snap {data.directory}/member/wal"
-    make = node.command(f"mkdir -p {parts}")
-    copy = node.command(COPY_HELD_OPEN)
+    directories = f"{data.directory}/member/snap {data.directory}/member/wal"
+    mkdir_command = node.command(f"mkdir -p {directories}")
+    copy_command = node.command(COPY_HELD_OPEN)
     return Found(
-        *told(Cause.FILES_GONE, directory=data.directory, said=said, make=make, copy=copy, url=url, node=node.name),
+        *told(
+            Cause.FILES_GONE,
+            directory=data.directory,
+            said=said,
+            make=mkdir_command,
+            copy=copy_command,
+            url=url,
+            node=node.name,
+        ),
         evidence={"set_aside": listing(data.set_aside) or None},
     )
 
@@ -490,18 +522,18 @@ def _deleted_under_etcd(node: NodeReport, data: DataState, *, said: str) -> Foun
 def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if not node.data_paths:
         return
-    root, *inside = node.data_paths
-    inner = {path.owner for path in inside}
-    others = listing(sorted(inner - {root.owner}))
-    if others:
+    root, *contents = node.data_paths
+    inner_owners = {path.owner for path in contents}
+    other_owners = listing(sorted(inner_owners - {root.owner}))
+    if other_owners:
         yield Found(
-            f"{root.path} is owned by UID {root.owner}, but contains files owned by UID {others}",
+            f"{root.path} is owned by UID {root.owner}, but contains files owned by UID {other_owners}",
             hint(
                 "etcd cannot open files that were copied or restored as another user. Change their owner to the "
                 "user that etcd runs as:",
                 ShellCommand(node.command(f"chown -R {root.owner}:{root.group} {root.path}")),
             ),
-            evidence={"owner": root.owner, "inside": others},
+            evidence={"owner": root.owner, "inside": other_owners},
             code="data.owner",
             severity=Severity.WARNING if node.is_running else Severity.CRITICAL,
         )
@@ -533,32 +565,32 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         return
     free = disk.free_bytes
     total = disk.total_bytes
-    inodes = disk.free_inodes
-    all_inodes = disk.total_inodes
+    free_inodes = disk.free_inodes
+    total_inodes = disk.total_inodes
     database = data.database_bytes or 0
-    has_no_room = is_full(free_bytes=free, free_inodes=None)
-    has_no_inode = is_full(free_bytes=None, free_inodes=inodes)
-    if total and (has_no_room or free < min(total * 0.05, 4 * max(256 << 20, 2 * database))):
+    is_out_of_space = is_full(free_bytes=free, free_inodes=None)
+    is_out_of_inodes = is_full(free_bytes=None, free_inodes=free_inodes)
+    if total and (is_out_of_space or free < min(total * 0.05, 4 * max(256 << 20, 2 * database))):
         commands = (f"df -h {data.directory}", "du -xh --max-depth 2 /var | sort -h | tail")
-        look = "\n".join(map(node.command, commands))
-        left = f"{free >> 20} MiB of {total >> 20} MiB"
+        inspect_commands = "\n".join(map(node.command, commands))
+        free_space = f"{free >> 20} MiB of {total >> 20} MiB"
         yield Found(
-            *told(Cause.DISK_FULL, free=left, directory=data.directory, look=look),
+            *told(Cause.DISK_FULL, free=free_space, directory=data.directory, look=inspect_commands),
             evidence={"free_bytes": free, "total_bytes": total, "database_bytes": database},
             code="disk.full",
-            severity=Severity.CRITICAL if has_no_room else Severity.WARNING,
+            severity=Severity.CRITICAL if is_out_of_space else Severity.WARNING,
         )
-    if inodes is not None and all_inodes and inodes < all_inodes * 0.01:
+    if free_inodes is not None and total_inodes and free_inodes < total_inodes * 0.01:
         yield Found(
-            f"only {inodes} of {all_inodes} inodes are free on the file system of {data.directory}",
+            f"only {free_inodes} of {total_inodes} inodes are free on the file system of {data.directory}",
             hint(
                 "etcd cannot create files without free inodes. Find out what is using the inodes. To show the inode "
                 "usage, run:",
                 ShellCommand(node.command(f"df -i {data.directory}")),
             ),
-            evidence={"free_inodes": inodes, "total_inodes": all_inodes},
+            evidence={"free_inodes": free_inodes, "total_inodes": total_inodes},
             code="disk.inodes",
-            severity=Severity.CRITICAL if has_no_inode else Severity.WARNING,
+            severity=Severity.CRITICAL if is_out_of_inodes else Severity.WARNING,
         )
 
 
@@ -575,15 +607,15 @@ def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     disk = node.disk
     data = node.data
     if disk is not None and data is not None and disk.filesystem in (*_OVER_NETWORK, *_IN_MEMORY):
-        is_lost = disk.filesystem in _IN_MEMORY
+        is_volatile = disk.filesystem in _IN_MEMORY
         yield Found(
             f"{data.directory} is on a file system of type {disk.filesystem}"
-            + (", so a reboot deletes its data" if is_lost else ""),
+            + (", so a reboot deletes its data" if is_volatile else ""),
             hint(
                 "Give etcd a dedicated local disk with durable storage. To show the current mount, run:",
                 ShellCommand(node.command(f"findmnt -T {data.directory}")),
             ),
-            severity=Severity.CRITICAL if is_lost else Severity.WARNING,
+            severity=Severity.CRITICAL if is_volatile else Severity.WARNING,
         )
 
 
@@ -597,11 +629,13 @@ def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The size and free space of the mounts that hold etcd's data.",
     )
 )
-def talos_room(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    largest = max((n.status.value.db_size_bytes for n in seen.nodes if n.status.value), default=0)
+def talos_room(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+    database_bytes = max(
+        (other.status.value.db_size_bytes for other in observation.nodes if other.status.value), default=0
+    )
     mounts = {mount.mounted_on: mount for mount in node.mounts.value or () if mount.size_bytes}
-    places = [mounts[path] for path in ("/var", DATA_DIRECTORY) if path in mounts]
-    for mount in places:
+    data_mounts = [mounts[path] for path in ("/var", DATA_DIRECTORY) if path in mounts]
+    for mount in data_mounts:
         if mount.available_bytes < mount.size_bytes * 0.05:
             yield Found(
                 f"{mount.mounted_on} has only {mount.available_bytes >> 20} MiB free",
@@ -614,12 +648,12 @@ def talos_room(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
                 about=mount.mounted_on,
                 severity=Severity.CRITICAL if mount.available_bytes < _ROOM_TO_WRITE else Severity.WARNING,
             )
-    for short in shortages(node, source_bytes=largest, is_wiped=bool(node.has_data)):
+    for shortage in shortages(node, source_bytes=database_bytes, is_wiped=bool(node.has_data)):
         yield Found(
-            f"{short.mounted_on} is too small for a restore: {short.needed_bytes >> 20} MiB required, "
-            f"{short.free_bytes >> 20} MiB available",
+            f"{shortage.mounted_on} is too small for a restore: {shortage.needed_bytes >> 20} MiB required, "
+            f"{shortage.free_bytes >> 20} MiB available",
             "If another node has enough disk space, the recovery uses that node. Otherwise, enlarge the partition "
             "or reduce the database size. See `etcd-dr docs runbooks/space`.",
-            evidence={"free_bytes": short.free_bytes, "database_bytes": largest},
-            about=f"restore on {short.mounted_on}",
+            evidence={"free_bytes": shortage.free_bytes, "database_bytes": database_bytes},
+            about=f"restore on {shortage.mounted_on}",
         )

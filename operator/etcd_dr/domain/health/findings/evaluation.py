@@ -1,12 +1,7 @@
-"""Runs the rules on what was seen, tells what their codes mean, and says once what a health round and a node both tell.
+"""Run the health rules, and merge the findings of health checks and node inspections.
 
-- Findings go from worst to least; where they are equal, causes before what follows from them. That is the order of the
-  files in `_FILES`, and of the rules in a file.
-- On Talos etcd is asked once, by the round: what it answered stands beside the other answers of its node. Where a node
-  tells more of a fault than its member's answers do, such as why it is silent, the doctor's own finding stays, and the
-  round's is left out.
-- What the log of a silent member says is why it is silent, and no second fault: the finding of the
-  round keeps its code.
+Findings are sorted by severity, worst first. Findings of equal severity stay in rule order, which puts causes before
+their effects. That order is set by `_RULE_MODULES` and by the order of definition within each module.
 """
 
 from __future__ import annotations
@@ -85,65 +80,76 @@ _FILES: Mapping[type, Sequence[ModuleType]] = {
 }
 
 
-def _rules_on(subject: type, files: Sequence[ModuleType]) -> list[Rule]:
-    rules = (rule for file in files for rule in vars(file).values() if isinstance(rule, Rule))
+def _rules_on(subject: type, modules: Sequence[ModuleType]) -> list[Rule]:
+    """Return the rules in `modules` that apply to `subject`, in definition order."""
+    rules: list[Rule] = []
+    for module in modules:
+        rules += [value for value in vars(module).values() if isinstance(value, Rule)]
     return [rule for rule in rules if issubclass(subject, rule.subject)]
 
 
 RULES: Mapping[type, Sequence[Rule]] = {
-    **{subject: _rules_on(subject, files) for subject, files in _FILES.items()},
+    **{subject: _rules_on(subject, modules) for subject, modules in _FILES.items()},
     UpgradeSurvey: upgrades.IN_ORDER,
 }
 _ON_THE_STORE = _rules_on(ClusterRound, (store,))
 
 
 def codes_of(*subjects: type) -> dict[str, Code]:
-    """Return the codes that may be found in these, by name; without `subjects` all there are, former ones included."""
-    found = {code.name: code for subject in subjects or RULES for rule in RULES[subject] for code in rule.codes}
-    return found if subjects else found | {code.name: code for code in FORMER}
+    """Return the finding codes for the given subject types, keyed by name.
 
-
-def evaluate(seen: ClusterRound | HostsObservation | TalosObservation | UpgradeSurvey) -> tuple[Finding, ...]:
-    """Return what the rules find; the findings of a health round come after the nodes' own of the same severity. Those
-    on an upgrade come in the order of their cure.
-
-    Where no members are configured, only what is stored is judged.
+    Without arguments, return all codes, including retired codes.
     """
-    has_no_members = isinstance(seen, ClusterRound) and seen.quorum.verdict is QuorumVerdict.NOT_ASKED
-    rules = _ON_THE_STORE if has_no_members else RULES[type(seen)]
-    found = [finding for rule in rules for finding in rule.findings(seen)]
-    if isinstance(seen, UpgradeSurvey):
-        return tuple(found)
-    if isinstance(seen, ClusterRound) and seen.pods.value is not None:
-        found = list(in_words_of_pods(found, seen.pods.value))
-    elif isinstance(seen, HostsObservation) and seen.pods is not None:
-        found = list(in_words_of_pods([*found, *seen.health], seen.pods, seen.nodes))
-    elif isinstance(seen, HostsObservation):
-        found += (reachability.with_places_of_pages(seen, each) for each in seen.health)
-    elif isinstance(seen, TalosObservation):
-        found += said_once(seen, found)
-    return tuple(sorted(found, key=lambda finding: -finding.severity.rank))
+    codes: dict[str, Code] = {}
+    for subject in subjects or RULES:
+        for rule in RULES[subject]:
+            codes |= {code.name: code for code in rule.codes}
+    if not subjects:
+        codes |= {code.name: code for code in FORMER}
+    return codes
+
+
+def evaluate(subject: ClusterRound | HostsObservation | TalosObservation | UpgradeSurvey) -> tuple[Finding, ...]:
+    """Run the rules that apply to `subject` and return their findings, worst first.
+
+    At equal severity, node findings come before health check findings. Upgrade findings are instead returned in the
+    order in which they must be fixed. If no members are configured, only the store rules run.
+    """
+    has_no_members = isinstance(subject, ClusterRound) and subject.quorum.verdict is QuorumVerdict.NOT_ASKED
+    rules = _ON_THE_STORE if has_no_members else RULES[type(subject)]
+    findings = [finding for rule in rules for finding in rule.findings(subject)]
+    if isinstance(subject, UpgradeSurvey):
+        return tuple(findings)
+    if isinstance(subject, ClusterRound) and subject.pods.value is not None:
+        findings = list(in_words_of_pods(findings, subject.pods.value))
+    elif isinstance(subject, HostsObservation) and subject.pods is not None:
+        findings = list(in_words_of_pods([*findings, *subject.health], subject.pods, subject.nodes))
+    elif isinstance(subject, HostsObservation):
+        findings += (reachability.with_places_of_pages(subject, finding) for finding in subject.health)
+    elif isinstance(subject, TalosObservation):
+        findings += said_once(subject, findings)
+    return tuple(sorted(findings, key=lambda finding: -finding.severity.rank))
 
 
 def wants_second_look(findings: Iterable[Finding]) -> bool:
-    """Tell whether a health round found anything to act on that a look some seconds later would prove, or find gone."""
+    """Return whether any actionable finding may be transient, so that the check is worth repeating in a few seconds."""
     codes = codes_of(ClusterRound)
-    return any(codes[found.code].may_pass and found.severity.rank > Severity.INFO.rank for found in findings)
+    return any(codes[finding.code].may_pass and finding.severity.rank > Severity.INFO.rank for finding in findings)
 
 
-def report_on(seen: ClusterRound, *, cluster: str) -> HealthReport:
-    """Return what the rules say of a round."""
-    observation = seen.observation
+def report_on(check: ClusterRound, *, cluster: str) -> HealthReport:
+    """Evaluate a health check and return its report."""
+    observation = check.observation
     return HealthReport(
         cluster=cluster,
         taken_at=observation.taken_at,
         seconds=observation.seconds,
-        cluster_id=seen.view.cluster_id,
-        quorum=seen.quorum,
-        members=member_rows(observation, seen.view),
-        findings=evaluate(seen),
-        certificates=certificates.all_certificates(observation, seen.view),
-        defragmented=seen.snapshots.defragmented if seen.snapshots is not None else (),
+        cluster_id=check.view.cluster_id,
+        quorum=check.quorum,
+        members=member_rows(observation, check.view),
+        findings=evaluate(check),
+        certificates=certificates.all_certificates(observation, check.view),
+        defragmented=check.snapshots.defragmented if check.snapshots is not None else (),
     )
 
 
@@ -167,101 +173,114 @@ _SAID_BETTER: Mapping[str, Collection[str]] = {
     "snapshot.stale": ("backup.old",),
     "store.unreachable": ("backup.store",),
 }
-"""By the code of a health round: the doctor's codes that tell the same and more, of the same node or of the cluster."""
+"""Maps health check codes to the `doctor` codes that describe the same problem in more detail."""
 
 
-def with_round(seen: TalosObservation, cluster: ClusterRound, findings: tuple[Finding, ...]) -> TalosObservation:
-    """Return the look with what etcd answered in a health round, and what that round found."""
-    answers = {endpoint.endpoint.removeprefix("talos://"): endpoint for endpoint in cluster.observation.endpoints}
+def with_round(observation: TalosObservation, check: ClusterRound, findings: tuple[Finding, ...]) -> TalosObservation:
+    """Return a copy of the Talos observation that includes the responses and findings of a health check.
 
-    def with_answers(node: TalosReport) -> TalosReport:
-        endpoint = answers.get(node.address)
+    This avoids querying etcd a second time during the node inspection.
+    """
+    endpoints = {endpoint.endpoint.removeprefix("talos://"): endpoint for endpoint in check.observation.endpoints}
+
+    def with_responses(node: TalosReport) -> TalosReport:
+        endpoint = endpoints.get(node.address)
         if endpoint is None:
             return node
-        listed = endpoint.members
+        member_list = endpoint.members
         return replace(
             node,
             status=endpoint.status if endpoint.status_again.value is None else endpoint.status_again,
-            members=Answer(listed.value.members if listed.value else None, listed.failure, listed.seconds),
+            members=Answer(
+                member_list.value.members if member_list.value else None, member_list.failure, member_list.seconds
+            ),
             quorum_read=endpoint.quorum_read,
             alarms=endpoint.alarms,
         )
 
     return replace(
-        seen,
-        nodes=tuple(map(with_answers, seen.nodes)),
-        membership=cluster.view.members.members if cluster.view.members is not None else (),
-        quorum=cluster.quorum,
+        observation,
+        nodes=tuple(map(with_responses, observation.nodes)),
+        membership=check.view.members.members if check.view.members is not None else (),
+        quorum=check.quorum,
         health=findings,
     )
 
 
-def said_once(seen: TalosObservation, own: Sequence[Finding]) -> Iterable[Finding]:
-    """Yield the findings of the health round that the doctor's `own` do not tell already."""
-    for finding in seen.health:
-        better = _SAID_BETTER.get(finding.code, ())
-        told_of = {None, _node_of(seen, finding)}
-        is_told = any(each.code in better and (finding.member is None or each.member in told_of) for each in own)
-        # Where no node answers, that is what there is to say.
-        if not is_told and (seen.answering or finding.code != "quorum.unknown"):
+def said_once(observation: TalosObservation, node_findings: Sequence[Finding]) -> Iterable[Finding]:
+    """Yield the health check findings that are not superseded by one of `node_findings`."""
+    for finding in observation.health:
+        superseding_codes = _SAID_BETTER.get(finding.code, ())
+        matching_members = {None, _node_of(observation, finding)}
+        is_superseded = any(
+            other.code in superseding_codes and (finding.member is None or other.member in matching_members)
+            for other in node_findings
+        )
+        # If no node responds, the node findings already explain why the quorum status is unknown.
+        if not is_superseded and (observation.answering or finding.code != "quorum.unknown"):
             yield finding
 
 
-def _node_of(seen: TalosObservation, finding: Finding) -> str:
-    """Return the address of the node that a finding is about, as the doctor's findings have it; empty: of none."""
-    member = next((each for each in seen.membership if each.label == finding.member), None)
-    node = seen.node_of(member) if member is not None else None
+def _node_of(observation: TalosObservation, finding: Finding) -> str:
+    """Return the address of the node that the finding refers to, or an empty string if no node matches."""
+    member = next((candidate for candidate in observation.membership if candidate.label == finding.member), None)
+    node = observation.node_of(member) if member is not None else None
     if node is None:
         host = place_of(str(finding.evidence.get("endpoint") or finding.member))[0]
-        node = next((each for each in seen.nodes if each.host == host), None)
+        node = next((candidate for candidate in observation.nodes if candidate.host == host), None)
     return node.address if node is not None else ""
 
 
 _ENDS_IT = {cause.name for cause in CAUSES if cause.severity == "critical" or cause.for_recovery}
-"""A slow disk or a clock is complained of, and silences nobody."""
+"""The log causes that can make a member unreachable. This excludes warnings about slow disks and clock skew."""
 
 
 def silent_members(report: HealthReport) -> Mapping[str, Finding]:
-    """Return what was found of members whose logs may tell why they do not answer, by endpoint."""
+    """Return the findings for unreachable members whose logs may show the cause, keyed by endpoint."""
     return {
-        str(found.evidence["endpoint"]): found
-        for found in report.findings
-        # One that waits for a majority has said why, and one that refuses our login is well.
-        if found.code in ("member.unreachable", "endpoint.unreachable")
-        and "reason" not in found.evidence
-        and found.evidence.get("error_code") != AccessDenied.code
+        str(finding.evidence["endpoint"]): finding
+        for finding in report.findings
+        # The cause is already known if the member is waiting for quorum or rejected the login.
+        if finding.code in ("member.unreachable", "endpoint.unreachable")
+        and "reason" not in finding.evidence
+        and finding.evidence.get("error_code") != AccessDenied.code
     }
 
 
-def with_reasons(report: HealthReport, seen: HostsObservation | TalosObservation) -> HealthReport:
-    """Return the report with the first cause in the log of each silent member's node, and its next step."""
+def with_reasons(report: HealthReport, observation: HostsObservation | TalosObservation) -> HealthReport:
+    """Return a copy of the report in which each unreachable member's finding includes the first cause from its log.
+
+    The cause extends the existing finding, which keeps its code, instead of being reported as a second problem.
+    """
     causes: dict[str | None, Finding] = {}
-    for found in evaluate(seen):
-        if found.code in _ENDS_IT:
-            causes.setdefault(found.member, found)
+    for finding in evaluate(observation):
+        if finding.code in _ENDS_IT:
+            causes.setdefault(finding.member, finding)
     explained = {
-        silent.identity: _explained(silent, cause)
-        for endpoint, silent in silent_members(report).items()
-        if (cause := causes.get(_node_behind(endpoint, silent, seen))) is not None
+        unreachable.identity: _explained(unreachable, cause)
+        for endpoint, unreachable in silent_members(report).items()
+        if (cause := causes.get(_node_behind(endpoint, unreachable, observation))) is not None
     }
-    return replace(report, findings=tuple(explained.get(found.identity, found) for found in report.findings))
+    return replace(report, findings=tuple(explained.get(finding.identity, finding) for finding in report.findings))
 
 
-def _explained(silent: Finding, cause: Finding) -> Finding:
+def _explained(unreachable: Finding, cause: Finding) -> Finding:
     return replace(
-        silent,
-        summary=f"{silent.summary}; {cause.summary}",
+        unreachable,
+        summary=f"{unreachable.summary}; {cause.summary}",
         next_step=cause.next_step,
-        evidence={**silent.evidence, "cause": cause.code, "line": cause.evidence["line"]},
+        evidence={**unreachable.evidence, "cause": cause.code, "line": cause.evidence["line"]},
     )
 
 
-def _node_behind(endpoint: str, silent: Finding, seen: HostsObservation | TalosObservation) -> str | None:
-    place = place_of(endpoint if "://" in endpoint else f"//{endpoint}")
-    if isinstance(seen, TalosObservation):
-        return next((node.address for node in seen.control_planes if node.host == place[0]), None)
-    for name, etcd in ((node.name, node.etcd) for node in seen.nodes if node.etcd is not None):
-        urls = (url for flag in ("advertise", "listen") for url in etcd.urls(f"{flag}-client-urls"))
-        if place in map(place_of, urls) or etcd.member_name == silent.member:
-            return name
+def _node_behind(endpoint: str, unreachable: Finding, observation: HostsObservation | TalosObservation) -> str | None:
+    address = place_of(endpoint if "://" in endpoint else f"//{endpoint}")
+    if isinstance(observation, TalosObservation):
+        return next((node.address for node in observation.control_planes if node.host == address[0]), None)
+    for node in observation.nodes:
+        if node.etcd is None:
+            continue
+        urls = [*node.etcd.urls("advertise-client-urls"), *node.etcd.urls("listen-client-urls")]
+        if address in map(place_of, urls) or node.etcd.member_name == unreachable.member:
+            return node.name
     return None

@@ -1,18 +1,16 @@
-"""Rules on Kubernetes: the API server and the other static pods; of a Talos cluster also kubelets,
-nodes, and certificates that wait.
+"""Rules for kube-apiserver and the other static pods, and for kubelets, nodes and certificate requests on Talos.
 
-- An API server is the best witness. Where none was asked, what each node publishes and logs says the same in part.
-- Logs of Talos' controllers and of the kubelet also complain on healthy nodes while a cluster comes up
-  (`control plane is not self-hosted`, `error refreshing pod status`). Only what is said again and again counts, by a
-  node that has been up for some minutes.
-- What goes on is said again within a minute or two, and what is not said any more is over: a kubelet that waits fills
-  its log, and a healthy one writes next to nothing for hours. Only what keeps the kubelet from being started is said
-  once, and holds until it is. Nor does a log say that Kubernetes does not know a node that an API server lists.
-- A cause that does not count `while_running` means nothing once the kubelet was started.
-- `next_step` of a cause may name {node}: its address. It says first what to look at, then what to change. A change of
-  the machine configuration is made with --mode=no-reboot: Talos refuses it then, instead of rebooting a control plane
-  node for it.
-- From 1.14 on Talos has documents beside the fields that are named here, and heeds both.
+The rules prefer data from the API server, and fall back to each node's resources and logs. Logs need care:
+
+- Healthy nodes log errors during startup, such as `control plane is not self-hosted` and `error refreshing pod status`.
+  A message counts only if it repeats on a node that has been up for several minutes.
+- An ongoing problem is logged every minute or two, while a healthy kubelet logs almost nothing for hours. A message
+  that stops repeating is therefore considered resolved.
+- A problem that prevents the kubelet from starting (`while_running=False`) is logged only once. It counts until the
+  kubelet starts.
+- A message that a node is not registered is ignored if the API server lists that node.
+
+The hints refer to machine configuration fields. Talos 1.14 and later also accept equivalent configuration documents.
 """
 
 from __future__ import annotations
@@ -77,36 +75,39 @@ def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The --etcd-servers flag, compared with the members' client URLs.",
     )
 )
-def etcd_servers(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.why_unknown:
-        return  # 127.0.0.1 may well lead to its etcd
-    manifest = next((m for m in node.manifests.value or () if m.pod == "kube-apiserver"), None)
-    said = manifest.settings.get("etcd-servers", "") if manifest is not None else ""
-    own = {port for _, port in _places(node.etcd.urls("listen-client-urls") if node.etcd else ())}
-    known = _places(url for n in seen.nodes if n.etcd is not None for url in n.etcd.urls("advertise-client-urls"))
-    known |= _places(url for member in seen.members for url in member.client_urls)
-    if not (own or known):
+        return  # The node's etcd settings are unknown, so 127.0.0.1 may be correct.
+    manifest = next((manifest for manifest in node.manifests.value or () if manifest.pod == "kube-apiserver"), None)
+    flag_value = manifest.settings.get("etcd-servers", "") if manifest is not None else ""
+    local_ports = {port for _, port in _places(node.etcd.urls("listen-client-urls") if node.etcd else ())}
+    valid_addresses: set[tuple[str, int]] = set()
+    for other in observation.nodes:
+        if other.etcd is not None:
+            valid_addresses |= _places(other.etcd.urls("advertise-client-urls"))
+    valid_addresses |= _places(url for member in observation.members for url in member.client_urls)
+    if not (local_ports or valid_addresses):
         return
-    named = _places(url.strip() for url in said.split(","))
-    known |= {(host, port) for host in ("127.0.0.1", "localhost", "::1") for port in own}
-    wrong = named - known
-    if wrong:
+    configured = _places(url.strip() for url in flag_value.split(","))
+    valid_addresses |= {(host, port) for host in ("127.0.0.1", "localhost", "::1") for port in local_ports}
+    invalid = configured - valid_addresses
+    if invalid:
         path = f"{node.manifests_dir}/kube-apiserver.yaml"
         yield Found(
             (
                 for_count(
-                    len(wrong),
+                    len(invalid),
                     "kube-apiserver's --etcd-servers includes an endpoint that does not belong to this etcd cluster: ",
                     "kube-apiserver's --etcd-servers includes endpoints that do not belong to this etcd cluster: ",
                 )
             )
-            + listing(host_and_port(host, port) for host, port in sorted(wrong)),
+            + listing(host_and_port(host, port) for host, port in sorted(invalid)),
             hint(
                 f"Correct --etcd-servers in {path} on this node. To show the current value, run:",
                 ShellCommand(node.command(f"grep etcd-servers {path}")),
             ),
-            evidence={"etcd_servers": said},
-            severity=Severity.CRITICAL if wrong == named else Severity.WARNING,
+            evidence={"etcd_servers": flag_value},
+            severity=Severity.CRITICAL if invalid == configured else Severity.WARNING,
         )
 
 
@@ -142,22 +143,22 @@ def _places(urls: Iterable[str]) -> set[tuple[str, int]]:
 def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or not service.is_healthy:
-        return  # Talos defines them once etcd is healthy
+        return  # Talos creates the static pods only after etcd is healthy.
     pods = node.static_pods.value
     containers = talosctl(node.host, "containers", "-k")
-    missing = [pod for pod in _PODS if pods is not None and all(pod not in each.id for each in pods)]
+    missing = [pod for pod in _PODS if pods is not None and all(pod not in resource.id for resource in pods)]
     if missing:
-        # The other two may be turned off, each by itself.
-        may_be_meant = _PODS[0] not in missing
+        # The controller manager and the scheduler can each be disabled in the machine configuration.
+        may_be_disabled = _PODS[0] not in missing
         yield Found(
             f"etcd is healthy, but there is no static pod for {listing(missing)}",
             hint(
-                "This is expected if the component is disabled in machine.controlPlane." if may_be_meant else None,
+                "This is expected if the component is disabled in machine.controlPlane." if may_be_disabled else None,
                 "Check the controller log to find out why Talos has not created the pod:",
                 ShellCommand(talosctl(node.host, "logs", "controller-runtime", "--tail", "100")),
             ),
             code="kubernetes.static_pods",
-            severity=Severity.INFO if may_be_meant else Severity.WARNING,
+            severity=Severity.INFO if may_be_disabled else Severity.WARNING,
         )
     not_ready = [row.id for row in node.pod_statuses.value or () if not _is_ready(row.spec)]
     if not_ready:
@@ -185,7 +186,11 @@ def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 def _is_ready(spec: object) -> bool:
-    ready = [c for c in map(mapping, items(mapping(spec).get("conditions"))) if c.get("type") == "Ready"]
+    ready = [
+        condition
+        for condition in map(mapping, items(mapping(spec).get("conditions")))
+        if condition.get("type") == "Ready"
+    ]
     return not ready or str(ready[0].get("status")) == "True"
 
 
@@ -198,8 +203,10 @@ def _is_ready(spec: object) -> bool:
         "The issuer of each API server's certificate.",
     )
 )
-def foreign_authority(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    signers = Counter(n.kubernetes_authority.value for n in seen.control_planes if n.kubernetes_authority.value)
+def foreign_authority(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+    signers = Counter(
+        other.kubernetes_authority.value for other in observation.control_planes if other.kubernetes_authority.value
+    )
     if len(signers) > 1 and node.kubernetes_authority.value == signers.most_common()[-1][0]:
         yield Found(
             "this node's API server certificate is not signed by the CA that the other nodes use",
@@ -240,9 +247,9 @@ def trustd(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The Talos ManifestStatuses resource.",
     )
 )
-def bootstrap_manifests(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def bootstrap_manifests(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
     specs = [mapping(row.spec) for row in node.manifests.value or ()]
-    if seen.has_quorum and any(spec and not items(spec.get("manifestsApplied")) for spec in specs):
+    if observation.has_quorum and any(spec and not items(spec.get("manifestsApplied")) for spec in specs):
         yield Found(
             "Talos has not applied its bootstrap manifests",
             hint(
@@ -255,14 +262,16 @@ def bootstrap_manifests(seen: TalosObservation, node: TalosReport) -> Iterator[F
 _Cause = partial(
     LogCause,
     checked="The last few minutes of the controller-runtime and kubelet logs.",
-    # client-go's reflectors wait for up to a minute, with what a connection takes
+    # client-go reflectors back off for up to a minute, and the connection attempt takes additional time.
     repeated_within=timedelta(minutes=2),
 )
+# With --mode=no-reboot, Talos rejects a change that needs a reboot instead of rebooting a control plane node.
 EDIT = "talosctl -e {node} -n {node} edit machineconfig --mode=no-reboot"
 REGISTERS_AGAIN = "If the Node object was deleted by mistake, restart the kubelet to register the node again:"
 
+# In `next_step`, {node} is replaced by the node's address. Each hint lists the checks first and the fix last.
 CONTROLLER_CAUSES: tuple[LogCause, ...] = (
-    # internal/app/machined/pkg/controllers/k8s/nodeip.go. Every node says it while it boots, until it has an address.
+    # internal/app/machined/pkg/controllers/k8s/nodeip.go. Every node logs this during boot until it has an address.
     _Cause(
         "kubelet.no_address",
         "critical",
@@ -418,55 +427,63 @@ def down(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 @rule.talos_machine(*CONTROLLER_CAUSES)
-def causes(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    comes_up = _comes_up(seen, node)
-    has_api = any(other.kubernetes_authority.is_known for other in seen.control_planes)
+def causes(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+    is_starting = _comes_up(observation, node)
+    has_api = any(other.kubernetes_authority.is_known for other in observation.control_planes)
     for cause in CONTROLLER_CAUSES:
-        is_over = comes_up if cause.while_running else not _never_started(node)
-        if is_over or (cause.name == "kubernetes.endpoint_silent" and not has_api):
+        is_irrelevant = is_starting if cause.while_running else not _never_started(node)
+        if is_irrelevant or (cause.name == "kubernetes.endpoint_silent" and not has_api):
             continue
-        if lines := _complaints(cause, seen, node):
+        if lines := _complaints(cause, observation, node):
             yield found_in_log(cause, lines, cause.next_step.format(node=node.host), summary=cause.summary)
 
 
-def _complaints(cause: LogCause, seen: TalosObservation, node: TalosReport) -> Sequence[str]:
-    """Return the lines that name a cause which goes on. Each log is one writer's: what one has ended,
-    the other may still say."""
-    read_at = _its_time(seen, node)
+def _complaints(cause: LogCause, observation: TalosObservation, node: TalosReport) -> Sequence[str]:
+    """Return the log lines that show that `cause` is still present.
+
+    The controller log and the kubelet log are evaluated separately, because a problem that is resolved in one log may
+    continue in the other.
+    """
+    read_at = _its_time(observation, node)
     since = (_running_since(node) if cause.while_running else None) or _EVER
-    known = [f'"{each.name}"' for each in seen.kubernetes.value.nodes] if seen.kubernetes.value is not None else []
-    counting = [
-        line
-        for log in _logs(node)
-        for line in cause.counting(lines_since(log, since, read_at=read_at), read_at=read_at, runs=True)
-        if cause is not _UNKNOWN or not any(name in line.replace("\\", "") for name in known)
-    ]
-    return cause.lines_of(counting)
+    kubernetes = observation.kubernetes.value
+    registered_nodes = kubernetes.nodes if kubernetes is not None else ()
+    quoted_names = [f'"{registered.name}"' for registered in registered_nodes]
+
+    lines: list[str] = []
+    for log in _logs(node):
+        lines += cause.counting(lines_since(log, since, read_at=read_at), read_at=read_at, runs=True)
+    if cause is _UNKNOWN:
+        lines = [line for line in lines if not any(name in line.replace("\\", "") for name in quoted_names)]
+    return cause.lines_of(lines)
 
 
-def _lately(seen: TalosObservation, node: TalosReport, sought: Sequence[str]) -> str:
-    """Return which of these words were said lately, and since the kubelet was started."""
-    log = _log(seen, node, max(_its_time(seen, node) - _RECENT, _running_since(node) or _EVER))
-    return next((words for line in log for words in sought if words in line), "")
+def _lately(observation: TalosObservation, node: TalosReport, phrases: Sequence[str]) -> str:
+    """Return the first of `phrases` to appear in the node's recent logs, or an empty string.
+
+    Lines from before the kubelet started are ignored.
+    """
+    log = _log(observation, node, max(_its_time(observation, node) - _RECENT, _running_since(node) or _EVER))
+    return next((phrase for line in log for phrase in phrases if phrase in line), "")
 
 
-def _log(seen: TalosObservation, node: TalosReport, since: datetime) -> Sequence[str]:
-    return [line for log in _logs(node) for line in lines_since(log, since, read_at=_its_time(seen, node))]
+def _log(observation: TalosObservation, node: TalosReport, since: datetime) -> Sequence[str]:
+    return [line for log in _logs(node) for line in lines_since(log, since, read_at=_its_time(observation, node))]
 
 
 def _logs(node: TalosReport) -> tuple[Sequence[str], ...]:
     return (node.controllers_log.value or "").splitlines(), (node.kubelet_log.value or "").splitlines()
 
 
-def _its_time(seen: TalosObservation, node: TalosReport) -> datetime:
-    """What the node's own clock said, by which it dates its lines."""
-    return by_clock(node.clock.value, seen.taken_at)
+def _its_time(observation: TalosObservation, node: TalosReport) -> datetime:
+    """Return the time of the observation according to the node's clock, for comparison with log timestamps."""
+    return by_clock(node.clock.value, observation.taken_at)
 
 
 def _running_since(node: TalosReport) -> datetime | None:
-    """When the kubelet that runs was started, as far back as its events go; None where none runs.
+    """Return when the kubelet started, or None if it is not running.
 
-    Changes of its health are events, too.
+    Health changes also create Running events, so this uses the earliest of the latest consecutive Running events.
     """
     kubelet = node.service("kubelet")
     if kubelet is None or kubelet.state != "Running":
@@ -476,17 +493,17 @@ def _running_since(node: TalosReport) -> datetime | None:
 
 
 def _never_started(node: TalosReport) -> bool:
-    """Whether Talos has not even tried to start the kubelet: it does once there is a specification for it."""
+    """Return whether Talos has not yet tried to start the kubelet. Talos waits until the kubelet spec exists."""
     kubelet = node.service("kubelet")
     return node.services.is_known and (kubelet is None or kubelet.state == "Initialized")
 
 
-def _comes_up(seen: TalosObservation, node: TalosReport) -> bool:
-    """Whether its kubelet began to run, or to wait, a moment ago."""
+def _comes_up(observation: TalosObservation, node: TalosReport) -> bool:
+    """Return whether the kubelet service entered its current state within the startup grace period."""
     service = node.service("kubelet")
     newest = service.newest.at if service is not None and service.newest is not None else None
-    began = _running_since(node) or newest
-    return began is not None and _its_time(seen, node) - began < _COMES_UP
+    started_at = _running_since(node) or newest
+    return started_at is not None and _its_time(observation, node) - started_at < _COMES_UP
 
 
 @rule.talos_node(
@@ -499,19 +516,19 @@ def _comes_up(seen: TalosObservation, node: TalosReport) -> bool:
         "The StaticPods and StaticPodStatuses resources, and errors in the kubelet log.",
     )
 )
-def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    """From 1.3 on Talos hands the kubelet all static pods as one list (k8s.StaticPodServerController).
+def refused_pods(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+    """Report a kubelet that rejected all static pods because one pod is invalid.
 
-    The kubelet complains once, says a moment later that all is well, and keeps the pods that it has
-    until it starts anew.
+    Talos 1.3 and later serve all static pods as a single list (k8s.StaticPodServerController). The kubelet logs the
+    error only once, then reports success, and keeps its existing pods until it restarts.
     """
     defined = node.static_pods.value
-    taken = node.pod_statuses.value
-    if defined is None or taken is None or len(taken) >= len(defined):
+    running = node.pod_statuses.value
+    if defined is None or running is None or len(running) >= len(defined):
         return
-    if refusals := [line for line in _log(seen, node, _running_since(node) or _EVER) if _REFUSED.search(line)]:
+    if rejections := [line for line in _log(observation, node, _running_since(node) or _EVER) if _REFUSED.search(line)]:
         yield Found(
-            f"the kubelet rejected all static pod definitions because one is invalid ({len(taken)} of "
+            f"the kubelet rejected all static pod definitions because one is invalid ({len(running)} of "
             f"{count(len(defined), 'pod')} running)",
             hint(
                 "Do not reboot this node or restart its kubelet until the pod is fixed. After a restart, none of "
@@ -520,7 +537,7 @@ def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
                 "KubeStaticPodConfig document):",
                 ShellCommand(EDIT.format(node=node.host)),
             ),
-            evidence={"line": one_line(refusals[-1])[:LONGEST_LINE]},
+            evidence={"line": one_line(rejections[-1])[:LONGEST_LINE]},
         )
 
 
@@ -533,30 +550,32 @@ def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The Node objects in the API server. If the API server is unavailable, each node's own status and kubelet log.",
     )
 )
-def not_ready(seen: TalosObservation) -> Iterator[Found]:
-    kubernetes = seen.kubernetes.value
+def not_ready(observation: TalosObservation) -> Iterator[Found]:
+    kubernetes = observation.kubernetes.value
     if kubernetes is not None:
-        told = [(each.name, each.reason, each.since) for each in kubernetes.nodes if not each.is_ready]
+        unready = [(node.name, node.reason, node.since) for node in kubernetes.nodes if not node.is_ready]
     else:
-        told = [
-            (node.address, _reason(seen, node), None)
-            for node in seen.nodes
+        unready = [
+            (node.address, _reason(observation, node), None)
+            for node in observation.nodes
             if any(mapping(row.spec).get("nodeReady") is False for row in node.node_statuses.value or ())
         ]
-    for name, reason, since in told:
-        is_new = _is_young(seen, since) or any(n.address == name and _comes_up(seen, n) for n in seen.nodes)
+    for name, reason, since in unready:
+        is_new = _is_young(observation, since) or any(
+            node.address == name and _comes_up(observation, node) for node in observation.nodes
+        )
         next_step = hint(
             "Check the conditions that the kubelet reports:",
             ShellCommand(f"kubectl describe node{f' {name}' if kubernetes is not None else 's'}"),
         )
-        if any(words in reason for words in _NO_NETWORK):
+        if any(phrase in reason for phrase in _NO_NETWORK):
             next_step = hint(
                 "No pod network is running on this node. Talos installs flannel by default. If you changed "
                 "cluster.network.cni, you must install a CNI plugin yourself. Check whether the CNI pods exist and "
                 "why they are not running:",
                 ShellCommand("kubectl get pods -A -o wide"),
             )
-        address = _address_of(seen, name)
+        address = _address_of(observation, name)
         yield Found(
             f"the Kubernetes node{f' {name}' if name != address else ''} is not ready"
             + (f": {reason}" if reason else ""),
@@ -566,9 +585,9 @@ def not_ready(seen: TalosObservation) -> Iterator[Found]:
         )
 
 
-def _reason(seen: TalosObservation, node: TalosReport) -> str:
-    said = _lately(seen, node, _NO_NETWORK)
-    return f"the kubelet reports {said!r}" if said else ""
+def _reason(observation: TalosObservation, node: TalosReport) -> str:
+    message = _lately(observation, node, _NO_NETWORK)
+    return f"the kubelet reports {message!r}" if message else ""
 
 
 @rule.talos(
@@ -581,43 +600,47 @@ def _reason(seen: TalosObservation, node: TalosReport) -> str:
         "The Node objects in the API server, compared with the Talos member list.",
     )
 )
-def missing(seen: TalosObservation) -> Iterator[Found]:
-    """Of a node whose kubelet says so itself, `kubelet.not_registered` tells it."""
-    kubernetes = seen.kubernetes.value
-    machines = _machines(seen)
+def missing(observation: TalosObservation) -> Iterator[Found]:
+    """Report Talos machines that have no Kubernetes node, unless `kubelet.not_registered` already covers them."""
+    kubernetes = observation.kubernetes.value
+    machines = _machines(observation)
     if kubernetes is None or len(kubernetes.nodes) >= len(machines):
         return
-    known = {node.name.partition(".")[0] for node in kubernetes.nodes}
-    saying = {node.address for node in seen.nodes if not _comes_up(seen, node) and _complaints(_UNKNOWN, seen, node)}
+    registered = {node.name.partition(".")[0] for node in kubernetes.nodes}
+    already_reported = {
+        node.address
+        for node in observation.nodes
+        if not _comes_up(observation, node) and _complaints(_UNKNOWN, observation, node)
+    }
     for machine, spec in machines.items():
-        if machine.partition(".")[0] not in known and _address_of(seen, machine) not in saying:
+        if machine.partition(".")[0] not in registered and _address_of(observation, machine) not in already_reported:
             address = next(map(str, items(spec.get("addresses"))), machine)
             yield Found(
                 "this machine is a member of the Talos cluster, but has no matching Kubernetes node",
                 hint(
                     "The kubelet must be able to reach an API server, and its first certificate signing request "
-                    "must be "
-                    "approved. Check the requests:",
+                    "must be approved. Check the requests:",
                     ShellCommand("kubectl get csr"),
                     REGISTERS_AGAIN,
                     RESTART_KUBELET.format(node=address),
                 ),
-                member=_address_of(seen, machine),
+                member=_address_of(observation, machine),
             )
 
 
-def _machines(seen: TalosObservation) -> dict[str, Mapping[str, Any]]:
-    """Return what Talos knows of the cluster's machines, by their names."""
-    rows = next((node.cluster_members.value for node in seen.nodes if node.cluster_members.value), ())
-    return {name: spec for row in rows if (name := str((spec := mapping(row.spec)).get("hostname") or ""))}
+def _machines(observation: TalosObservation) -> dict[str, Mapping[str, Any]]:
+    """Return the specs of the Talos cluster members, keyed by hostname."""
+    rows = next((node.cluster_members.value for node in observation.nodes if node.cluster_members.value), ())
+    specs = [mapping(row.spec) for row in rows]
+    return {str(spec["hostname"]): spec for spec in specs if spec.get("hostname")}
 
 
-def _address_of(seen: TalosObservation, name: str) -> str:
-    """Return the address by which findings and tables name this node; its name where it was not looked at."""
-    for machine, spec in _machines(seen).items():
+def _address_of(observation: TalosObservation, name: str) -> str:
+    """Return the address that identifies the node in findings, or `name` if the node was not inspected."""
+    for machine, spec in _machines(observation).items():
         if machine.partition(".")[0] == name.partition(".")[0]:
             addresses = set(map(str, items(spec.get("addresses"))))
-            return next((node.address for node in seen.nodes if node.host in addresses), name)
+            return next((node.address for node in observation.nodes if node.host in addresses), name)
     return name
 
 
@@ -632,30 +655,34 @@ def _address_of(seen: TalosObservation, name: str) -> str:
         "the nodes' logs.",
     )
 )
-def requests(seen: TalosObservation) -> Iterator[Found]:
-    kubernetes = seen.kubernetes.value
+def requests(observation: TalosObservation) -> Iterator[Found]:
+    kubernetes = observation.kubernetes.value
     if kubernetes is None:
-        settled = [node for node in seen.nodes if not _comes_up(seen, node)]
-        if hosts := [node.host for node in settled if _lately(seen, node, _NO_SERVING_CERTIFICATE)]:
+        started_nodes = [node for node in observation.nodes if not _comes_up(observation, node)]
+        if hosts := [node.host for node in started_nodes if _lately(observation, node, _NO_SERVING_CERTIFICATE)]:
             yield Found(
                 f"the kubelet has no serving certificate on {listing(hosts)}", _approve(_SERVING), about=_SERVING
             )
         return
     for signer in (_SERVING, _CLIENT):
-        waiting = [each for each in kubernetes.requests if each.signer == signer and not _is_young(seen, each.since)]
-        if waiting:
+        pending = [
+            request
+            for request in kubernetes.requests
+            if request.signer == signer and not _is_young(observation, request.since)
+        ]
+        if pending:
             yield Found(
-                f"{count(len(waiting), 'certificate signing request')} from "
-                f"{listing(sorted({each.requester for each in waiting}))} {for_count(len(waiting), 'is', 'are')} "
+                f"{count(len(pending), 'certificate signing request')} from "
+                f"{listing(sorted({request.requester for request in pending}))} {for_count(len(pending), 'is', 'are')} "
                 "pending approval",
                 _approve(signer),
-                evidence={"signer": signer, "requests": listing(each.name for each in waiting[:5])},
+                evidence={"signer": signer, "requests": listing(request.name for request in pending[:5])},
                 about=signer,
             )
 
 
 def _approve(signer: str) -> str:
-    by_hand = hint(
+    manual_approval = hint(
         "To approve a request manually, verify that you recognize the node, then run:",
         ShellCommand("kubectl get csr"),
         ShellCommand("kubectl certificate approve NAME"),
@@ -665,18 +692,18 @@ def _approve(signer: str) -> str:
             "The node cannot join until its request is approved. kube-controller-manager approves these requests "
             "automatically, so check that it is running:",
             ShellCommand("kubectl get pods -n kube-system"),
-            by_hand,
+            manual_approval,
         )
     return hint(
         "`kubectl logs`, `exec` and `top` fail on these nodes until the certificate signing requests are approved. "
         "Kubernetes does not automatically approve requests for kubelet serving certificates "
         "(rotate-server-certificates). Install a controller that approves these requests.",
-        by_hand,
+        manual_approval,
     )
 
 
-def _is_young(seen: TalosObservation, since: datetime | None) -> bool:
-    return since is not None and seen.taken_at - since < _COMES_UP
+def _is_young(observation: TalosObservation, since: datetime | None) -> bool:
+    return since is not None and observation.taken_at - since < _COMES_UP
 
 
 @rule.talos(
@@ -688,9 +715,9 @@ def _is_young(seen: TalosObservation, since: datetime | None) -> bool:
         "A connection test to port 50000 on each worker in the Talos member list.",
     )
 )
-def silent_workers(seen: TalosObservation) -> Iterator[Found]:
-    asked = next((node.host for node in seen.control_planes if node.version.is_known), "NODE")
-    for worker in seen.silent_workers:
+def silent_workers(observation: TalosObservation) -> Iterator[Found]:
+    control_plane_host = next((node.host for node in observation.control_planes if node.version.is_known), "NODE")
+    for worker in observation.silent_workers:
         yield Found(
             "the worker is up, but its Talos API refuses connections",
             hint(
@@ -699,7 +726,7 @@ def silent_workers(seen: TalosObservation) -> Iterator[Found]:
                 "and trustd. The worker's console shows what it is waiting for.",
                 "The worker may be healthy if a firewall is blocking connections from this machine. To check, "
                 "connect through a control plane node:",
-                ShellCommand(f"talosctl -e {asked} -n {worker.rpartition('(')[2].rstrip(')')} version"),
+                ShellCommand(f"talosctl -e {control_plane_host} -n {worker.rpartition('(')[2].rstrip(')')} version"),
             ),
             member=worker,
         )

@@ -1,8 +1,9 @@
-"""Rules on the machines and what runs on them: clocks, names, swap, type and stage, versions."""
+"""Rules for clocks, hostnames, swap, the Talos machine type and stage, and software versions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 
 from etcd_dr.domain.cluster import EtcdVersion, MemberStatus
 from etcd_dr.domain.findings import Code, EvidenceValue, Severity
@@ -25,38 +26,54 @@ from etcd_dr.hints import ShellCommand, hint
         "Correct the clock that is wrong.",
     )
 )
-def clock_skew(seen: ClusterRound) -> Iterator[Found]:
-    """Where all members agree with one another, it is our clock that is wrong."""
-    t = seen.thresholds
-    see = hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))
-    readings = [(seen.view.label_of(e), c) for e in seen.observation.endpoints if (c := e.http.clock.value) is not None]
-    off = [(label, c) for label, c in readings if c.certain_seconds >= t.clock_skew_warning_seconds]
-    is_ours = len(readings) > 1 and len(off) == len(readings) and not certainly_apart([c for _, c in readings])
-    for label, reading in [min(off, key=lambda each: each[1].certain_seconds)] if is_ours else off:
+def clock_skew(check: ClusterRound) -> Iterator[Found]:
+    """Report clock skew between this machine and the members.
+
+    If the members' clocks agree with each other, the rule reports the local clock as wrong.
+    """
+    thresholds = check.thresholds
+    commands = hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))
+    readings = [
+        (check.view.label_of(endpoint), clock)
+        for endpoint in check.observation.endpoints
+        if (clock := endpoint.http.clock.value) is not None
+    ]
+    skewed = [
+        (label, clock) for label, clock in readings if clock.certain_seconds >= thresholds.clock_skew_warning_seconds
+    ]
+    is_local_clock_wrong = (
+        len(readings) > 1 and len(skewed) == len(readings) and not certainly_apart([clock for _, clock in readings])
+    )
+    if is_local_clock_wrong:
+        skewed = [min(skewed, key=lambda pair: pair[1].certain_seconds)]
+
+    for label, reading in skewed:
         seconds = abs(reading.offset_seconds)
         is_ahead = reading.offset_seconds > 0
         evidence: dict[str, EvidenceValue] = {
             "offset_seconds": round(reading.offset_seconds, 2),
             "resolution_seconds": round(reading.resolution_seconds, 2),
         }
-        severity = Severity.CRITICAL if reading.certain_seconds >= t.clock_skew_critical_seconds else Severity.WARNING
+        severity = (
+            Severity.CRITICAL if reading.certain_seconds >= thresholds.clock_skew_critical_seconds else Severity.WARNING
+        )
         summary = f"the member's clock is {seconds:.1f} s {'ahead of' if is_ahead else 'behind'} this machine's clock"
         next_step = hint(
             "Compare both clocks with a time server, and correct the clock that is wrong. Run these commands on "
             "both machines:",
-            see,
+            commands,
         )
-        if is_ours:
+        if is_local_clock_wrong:
             summary = (
                 f"this machine's clock is {seconds:.1f} s {'behind' if is_ahead else 'ahead of'} all members' clocks"
             )
             next_step = hint(
                 "Correct this machine's clock, because etcd-dr uses it to calculate snapshot ages and certificate "
                 "expiry. Check the time synchronization:",
-                see,
+                commands,
             )
             evidence["members"] = listing(label for label, _ in readings)
-        yield Found(summary, next_step, None if is_ours else label, evidence, severity=severity)
+        yield Found(summary, next_step, None if is_local_clock_wrong else label, evidence, severity=severity)
 
 
 @rule.hosts(
@@ -68,12 +85,12 @@ def clock_skew(seen: ClusterRound) -> Iterator[Found]:
         "Each node's clock, compared with this machine's clock. The margin of error is half the round-trip time.",
     )
 )
-def host_clocks(seen: HostsObservation) -> Iterator[Found]:
-    readings = {node.name: node.clock for node in seen.nodes if node.clock is not None}
-    apart = certainly_apart(readings.values())
-    if apart > 1.5:
+def host_clocks(observation: HostsObservation) -> Iterator[Found]:
+    readings = {node.name: node.clock for node in observation.nodes if node.clock is not None}
+    skew_seconds = certainly_apart(readings.values())
+    if skew_seconds > 1.5:
         yield Found(
-            f"the clock skew between the nodes is at least {apart:.0f} s",
+            f"the clock skew between the nodes is at least {skew_seconds:.0f} s",
             hint(
                 "Certificates and leases depend on accurate clocks. Configure the same time servers on all nodes, "
                 "then check each node:",
@@ -93,13 +110,13 @@ def host_clocks(seen: HostsObservation) -> Iterator[Found]:
         "Each node's clock, compared with this machine's clock. The margin of error is half the round-trip time.",
     )
 )
-def talos_clocks(seen: TalosObservation) -> Iterator[Found]:
-    readings = {node.address: node.clock.value for node in seen.nodes if node.clock.value is not None}
-    apart = certainly_apart(readings.values())
-    if apart > 2:
-        hosts = [node.host for node in seen.nodes if node.clock.value is not None]
+def talos_clocks(observation: TalosObservation) -> Iterator[Found]:
+    readings = {node.address: node.clock.value for node in observation.nodes if node.clock.value is not None}
+    skew_seconds = certainly_apart(readings.values())
+    if skew_seconds > 2:
+        hosts = [node.host for node in observation.nodes if node.clock.value is not None]
         yield Found(
-            f"the clock skew between the nodes is at least {apart:.1f} s",
+            f"the clock skew between the nodes is at least {skew_seconds:.1f} s",
             hint(
                 "Configure the same time servers on all nodes (machine.time.servers), and do not set "
                 "machine.time.disabled. Nodes that run in containers use the host's clock. Then check the time "
@@ -140,8 +157,8 @@ def clock_unsynced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The contents of /proc/swaps.",
     )
 )
-def swap(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    if node.has_swap and seen.has_kubelet:
+def swap(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    if node.has_swap and observation.has_kubelet:
         yield Found(
             "swap is enabled",
             hint(
@@ -162,13 +179,21 @@ def swap(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The hostname, compared with the member name.",
     )
 )
-def renamed(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    """kubeadm gives the member the node's name; a member keeps its name, and its id does not hang on it."""
+def renamed(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    """Report a node whose hostname no longer matches its etcd member name.
+
+    kubeadm names the member after the node. The member keeps its name and ID if the node is renamed.
+    """
     name = node.etcd.settings.get("name", "") if node.etcd is not None else ""
-    short = node.hostname.partition(".")[0]
-    if not seen.has_kubelet or not name or not short or node.name in (name, node.hostname, short):
+    short_hostname = node.hostname.partition(".")[0]
+    if (
+        not observation.has_kubelet
+        or not name
+        or not short_hostname
+        or node.name in (name, node.hostname, short_hostname)
+    ):
         return
-    if name.partition(".")[0] != short:
+    if name.partition(".")[0] != short_hostname:
         yield Found(
             f"the hostname {node.hostname} differs from the etcd member name {name}",
             hint(
@@ -233,12 +258,12 @@ def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 )
 def stage(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     status = mapping(node.machine_status.value)
-    now = str(status.get("stage", ""))
+    current_stage = str(status.get("stage", ""))
     unmet = map(mapping, items(mapping(status.get("status")).get("unmetConditions")))
-    reasons = listing(one_line(f"{each.get('name')}: {each.get('reason')}") for each in unmet)
-    if now and now not in SETTLED_STAGES:
+    reasons = listing(one_line(f"{condition.get('name')}: {condition.get('reason')}") for condition in unmet)
+    if current_stage and current_stage not in SETTLED_STAGES:
         yield Found(
-            f"the machine is in the {now} stage",
+            f"the machine is in the {current_stage} stage",
             hint(
                 "Wait until the machine is running before you make any changes. Check its status:",
                 ShellCommand(talosctl(node.host, "get", "machinestatus")),
@@ -251,31 +276,39 @@ def stage(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         yield Found(f"the machine is not ready: {reasons}", next_step, code="node.not_ready")
 
 
-_KNOWN_FAULTS: tuple[tuple[Callable[[EtcdVersion], bool], Severity, str, str], ...] = (
-    (
-        lambda version: EtcdVersion(3, 5, 0) <= version <= EtcdVersion(3, 5, 2),
-        Severity.WARNING,
-        "this version can silently lose writes if a member is killed under load",
-        "etcd#13766, fixed in 3.5.3",
+@dataclass(frozen=True, slots=True)
+class _DataIntegrityBug:
+    """A known bug in released etcd versions. `reference` identifies the upstream issue or fix."""
+
+    affects: Callable[[EtcdVersion], bool]
+    severity: Severity
+    description: str
+    reference: str
+
+
+_KNOWN_FAULTS = (
+    _DataIntegrityBug(
+        affects=lambda version: EtcdVersion(3, 5, 0) <= version <= EtcdVersion(3, 5, 2),
+        severity=Severity.WARNING,
+        description="this version can silently lose writes if a member is killed under load",
+        reference="etcd#13766, fixed in 3.5.3",
     ),
-    (
-        lambda version: EtcdVersion(3, 5, 1) <= version <= EtcdVersion(3, 5, 19),
-        Severity.INFO,
-        "a promoted member may still be recorded as a learner and may be demoted during an upgrade to 3.6",
-        "etcd#19557 affects 3.5.1 to 3.5.19; the wrong record can survive an upgrade, see etcd#20793",
+    _DataIntegrityBug(
+        affects=lambda version: EtcdVersion(3, 5, 1) <= version <= EtcdVersion(3, 5, 19),
+        severity=Severity.INFO,
+        description="a promoted member may still be recorded as a learner and may be demoted during an upgrade to 3.6",
+        reference="etcd#19557 affects 3.5.1 to 3.5.19; the wrong record can survive an upgrade, see etcd#20793",
     ),
-    (
-        lambda version: version.may_send_another_file,
-        Severity.INFO,
-        (
+    _DataIntegrityBug(
+        affects=lambda version: version.may_send_another_file,
+        severity=Severity.INFO,
+        description=(
             "a snapshot taken while the member is receiving a raft snapshot can be corrupt (it contains parts "
             "of two databases, and fails etcd-dr verification)"
         ),
-        "bbolt reopens the file by path, fixed in bbolt 1.3.12 and 1.4.3",
+        reference="bbolt reopens the file by path, fixed in bbolt 1.3.12 and 1.4.3",
     ),
 )
-"""Faults of released versions: who has one, how bad it is, what it does, and where etcd or bbolt
-tells of it and of its end."""
 
 
 @rule.member(
@@ -288,19 +321,19 @@ tells of it and of its end."""
 )
 def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     version = EtcdVersion.parse(status.version)
-    for has_it, severity, what, reference in _KNOWN_FAULTS:
-        if version is not None and has_it(version):
+    for bug in _KNOWN_FAULTS:
+        if version is not None and bug.affects(version):
             yield Found(
-                f"etcd {status.version} has a known bug: {what}",
+                f"etcd {status.version} has a known bug: {bug.description}",
                 hint(
                     "Take a snapshot:",
                     ShellCommand("etcd-dr snapshot save"),
                     f"Then upgrade one member at a time to the latest {version.major}.{version.minor} release "
-                    f"({reference}).",
+                    f"({bug.reference}).",
                 ),
-                evidence={"version": status.version, "reference": reference},
-                about=reference,
-                severity=severity,
+                evidence={"version": status.version, "reference": bug.reference},
+                about=bug.reference,
+                severity=bug.severity,
             )
 
 
@@ -313,17 +346,18 @@ def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberSta
         "Finish the upgrade.",
     )
 )
-def version_mixed(seen: ClusterRound) -> Iterator[Found]:
-    versions = {seen.view.label_of(endpoint): status.version for endpoint, status in seen.view.statuses}
+def version_mixed(check: ClusterRound) -> Iterator[Found]:
+    versions = {check.view.label_of(endpoint): status.version for endpoint, status in check.view.statuses}
     if len(set(versions.values())) < 2:
         return
-    since = seen.now
-    for earlier in reversed(seen.history):
-        if len(_minors(status.version for e in earlier.endpoints if (status := e.latest_status) is not None)) < 2:
+    since = check.now
+    for earlier in reversed(check.history):
+        statuses = [endpoint.latest_status for endpoint in earlier.endpoints]
+        if len(_minors(status.version for status in statuses if status is not None)) < 2:
             break
         since = earlier.taken_at
-    lasted = (seen.now - since).total_seconds()
-    is_overdue = len(_minors(versions.values())) > 1 and lasted >= seen.thresholds.version_mix_seconds
+    mixed_seconds = (check.now - since).total_seconds()
+    is_overdue = len(_minors(versions.values())) > 1 and mixed_seconds >= check.thresholds.version_mix_seconds
     yield Found(
         f"members run different etcd versions: {listing(sorted(set(versions.values())))}",
         hint(
@@ -331,7 +365,7 @@ def version_mixed(seen: ClusterRound) -> Iterator[Found]:
             "members run the newer version. Check the member versions:",
             ShellCommand("etcd-dr members"),
         ),
-        evidence={**versions, "seen_for_seconds": round(lasted)},
+        evidence={**versions, "seen_for_seconds": round(mixed_seconds)},
         severity=Severity.WARNING if is_overdue else Severity.INFO,
     )
 
@@ -349,8 +383,10 @@ def _minors(versions: Iterable[str]) -> set[tuple[str, ...]]:
         "The image tags in the manifests, or the versions that the etcd binaries report.",
     )
 )
-def host_versions_differ(seen: HostsObservation) -> Iterator[Found]:
-    versions = {node.name: node.etcd_version for node in seen.nodes if node.etcd is not None and node.etcd_version}
+def host_versions_differ(observation: HostsObservation) -> Iterator[Found]:
+    versions = {
+        node.name: node.etcd_version for node in observation.nodes if node.etcd is not None and node.etcd_version
+    }
     if len(set(versions.values())) > 1:
         yield Found(
             f"the nodes are configured with {len(set(versions.values()))} different etcd versions: "
@@ -373,8 +409,8 @@ def host_versions_differ(seen: HostsObservation) -> Iterator[Found]:
         "The Talos version of each node.",
     )
 )
-def talos_versions_differ(seen: TalosObservation) -> Iterator[Found]:
-    tags = {node.version.value.tag for node in seen.control_planes if node.version.value}
+def talos_versions_differ(observation: TalosObservation) -> Iterator[Found]:
+    tags = {node.version.value.tag for node in observation.control_planes if node.version.value}
     if len(tags) > 1:
         yield Found(
             f"the control plane runs {len(tags)} versions of Talos: {listing(sorted(tags))}",

@@ -1,4 +1,4 @@
-"""Rules on how nodes are set up to start etcd: manifests, flags, and files by which recoveries keep it stopped."""
+"""Rules for etcd's startup configuration: static pod manifests, flags, and files left by a recovery."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ _RECOVERY = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
 )
 def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for path in node.fences:
-        named = _RECOVERY.search(path)
-        recovery = named[1] if named else "ID"
+        match = _RECOVERY.search(path)
+        recovery_id = match[1] if match else "ID"
         yield Found(
             f"etcd or one of its clients is blocked from starting on this node by a recovery: {path}",
             hint(
                 "If the recovery is still running, wait for it to finish. Check its status:",
-                ShellCommand(f"etcd-dr recover status {recovery}"),
+                ShellCommand(f"etcd-dr recover status {recovery_id}"),
                 "If the recovery was interrupted, resume it:",
-                ShellCommand(f"etcd-dr recover resume {recovery}"),
+                ShellCommand(f"etcd-dr recover resume {recovery_id}"),
                 "Alternatively, abort it to undo its changes:",
-                ShellCommand(f"etcd-dr recover abort {recovery}"),
+                ShellCommand(f"etcd-dr recover abort {recovery_id}"),
             ),
-            evidence={"recovery": recovery},
+            evidence={"recovery": recovery_id},
             about=path,
         )
 
@@ -63,28 +63,32 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     )
 )
 def set_aside(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    """Beside data that is not whole they may be the last copy, and the rule on that data names them."""
+    """Report old data directories left by recoveries, but only if the current data is intact.
+
+    Otherwise, the old directories may hold the last copy of the data, so the rule must not suggest deleting them.
+    """
     data = node.data
-    if data is not None and data.is_whole and not data.damage and (aside := data.kept_by_recoveries):
+    if data is not None and data.is_whole and not data.damage and (directories := data.kept_by_recoveries):
         yield Found(
-            f"earlier recoveries left {count(len(aside), 'old data directory', 'old data directories')} on this node",
+            f"earlier recoveries left {count(len(directories), 'old data directory', 'old data directories')} "
+            "on this node",
             hint(
                 "Old data directories use disk space and contain every Secret that existed when they were last "
                 "used. When you no longer need the directories, delete them:",
-                ShellCommand(node.command("rm -rf " + " ".join(aside))),
+                ShellCommand(node.command("rm -rf " + " ".join(directories))),
             ),
-            evidence={"directories": listing(aside)},
+            evidence={"directories": listing(directories)},
         )
 
 
 @rule.host(*FAULTS[Cause.FORCES_NEW_CLUSTER].codes)
-def forced(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def forced(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.etcd is None or not node.etcd.forces_new_cluster:
         return
-    place = node.etcd.forces_new_cluster
+    location = node.etcd.forces_new_cluster
     path = node.etcd.force_flag_file
-    show = node.command(f"grep -n -i force.new.cluster {path}" if path else seen.show_settings(node))
-    yield Found(*told(Cause.FORCES_NEW_CLUSTER, place=place, show=show), evidence={"place": place})
+    show_command = node.command(f"grep -n -i force.new.cluster {path}" if path else observation.show_settings(node))
+    yield Found(*told(Cause.FORCES_NEW_CLUSTER, place=location, show=show_command), evidence={"place": location})
 
 
 @rule.talos_node(*FAULTS[Cause.FORCES_NEW_CLUSTER].codes)
@@ -106,81 +110,85 @@ def talos_forced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "All files in the manifests directory, and etcd manifests in nearby directories.",
     )
 )
-def etcd_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.manifests.value is None or node.etcd_manifests:
         return
     if any(manifest.problem for manifest in node.manifests.value):
-        return  # one of those may be etcd's: pod.unreadable says so
+        return  # The unreadable manifest may be etcd's. It is reported as `pod.unreadable`.
     if any("etcd.y" in path for path in node.fences):
-        return  # recovery.fence says so
-    found = node.elsewhere[0] if node.elsewhere else ""
-    others_run = any(other.is_running for other in seen.nodes if other is not node)
-    data = next((other.etcd.data_dir for other in seen.nodes if other.etcd), "/var/lib/etcd")
-    if found:  # it says where, in words for a shell
-        data = f"$(grep data-dir= {found} | cut -d= -f2)"
+        return  # Reported as `recovery.fence`.
+    moved_manifest = node.elsewhere[0] if node.elsewhere else ""
+    other_node_runs = any(other.is_running for other in observation.nodes if other is not node)
+    data_dir = next((other.etcd.data_dir for other in observation.nodes if other.etcd), "/var/lib/etcd")
+    if moved_manifest:  # Let the shell read the data directory from the moved manifest.
+        data_dir = f"$(grep data-dir= {moved_manifest} | cut -d= -f2)"
     yield Found(
-        f"there is no etcd manifest in {node.manifests_dir}" + (f", but there is one at {found}" if found else ""),
+        f"there is no etcd manifest in {node.manifests_dir}"
+        + (f", but there is one at {moved_manifest}" if moved_manifest else ""),
         hint(
             "First check whether the member's data still exists:",
-            ShellCommand(node.command(f"ls {data}/member")),
-            _bring_back(seen, node, found),
+            ShellCommand(node.command(f"ls {data_dir}/member")),
+            _bring_back(observation, node, moved_manifest),
             "If the data is missing (for example, after `kubeadm reset`), do not start etcd on this node. It would "
             "bootstrap a second cluster. Follow the steps below only if the data is missing.",
-            _join_again(seen, node),
+            _join_again(observation, node),
         ),
         evidence={"manifests_dir": node.manifests_dir, "elsewhere": listing(node.elsewhere) or None},
-        severity=Severity.WARNING if others_run else Severity.CRITICAL,
+        severity=Severity.WARNING if other_node_runs else Severity.CRITICAL,
     )
 
 
-def _bring_back(seen: HostsObservation, node: NodeReport, found: str) -> str:
-    """Return where a manifest comes from for a member that has its data; `found` is one that lies
-    elsewhere on the node.
+def _bring_back(observation: HostsObservation, node: NodeReport, moved_manifest: str) -> str:
+    """Return a hint for restoring the etcd manifest of a member that still has its data.
 
-    `kubeadm init phase etcd` is no way out. It writes the manifest of a first member, whatever became of the data.
+    `moved_manifest` is the path of a manifest found elsewhere on the node, or an empty string. The hint avoids `kubeadm
+    init phase etcd`, which always writes the manifest for the first member of a new cluster.
     """
     path = f"{node.manifests_dir}/etcd.yaml"
-    if found:
+    if moved_manifest:
         return hint(
             "If the data exists and it is safe to start etcd, move the manifest back:",
-            ShellCommand(node.command(f"mv {found} {path}")),
+            ShellCommand(node.command(f"mv {moved_manifest} {path}")),
         )
-    said = hint(
+    advice = hint(
         f"If the data exists, restore {path} from a snapshot's companion files. This command saves the manifest as "
         f"./companions/{node.name}{path}:",
         ShellCommand("etcd-dr snapshot fetch latest-verified --companions ./companions"),
     )
-    other = next((each for each in seen.nodes if each is not node and each.etcd_manifests), None)
+    other = next(
+        (candidate for candidate in observation.nodes if candidate is not node and candidate.etcd_manifests), None
+    )
     if other is None:
-        return said
-    show = other.command(f"cat {other.manifests_dir}/{other.etcd_manifests[0].file}")
+        return advice
+    show_command = other.command(f"cat {other.manifests_dir}/{other.etcd_manifests[0].file}")
     return hint(
-        said,
+        advice,
         f"If there are no companion files, copy the manifest from {other.name} and change the name and addresses to "
         "match this node:",
-        ShellCommand(show),
+        ShellCommand(show_command),
     )
 
 
-def _join_again(seen: HostsObservation, node: NodeReport) -> str:
-    """Return how a node without data becomes a member again. Members are removed and added by the quorum alone."""
-    regain = hint(
+def _join_again(observation: HostsObservation, node: NodeReport) -> str:
+    """Return a hint for rejoining a node that has lost its data. Membership changes require quorum."""
+    quorum_hint = hint(
         "Members cannot be removed or added without quorum. If quorum is lost, recover the cluster first:",
         ShellCommand("etcd-dr recover assess"),
     )
-    if seen.has_quorum is False:
-        return regain
-    platform = platform_named(seen.platform)
-    at_home = {member.id for other in seen.nodes if (member := seen.member_of(other)) is not None}
-    gone = [id_text(member.id) for member in seen.members if member.id not in at_home]
-    running = next((other for other in seen.nodes if other is not node and other.is_running), None)
-    remove = platform.remove_member(gone[0] if len(gone) == 1 else "ID")
+    if observation.has_quorum is False:
+        return quorum_hint
+    platform = platform_named(observation.platform)
+    ids_on_nodes = {member.id for other in observation.nodes if (member := observation.member_of(other)) is not None}
+    orphaned_ids = [id_text(member.id) for member in observation.members if member.id not in ids_on_nodes]
+    running = next((other for other in observation.nodes if other is not node and other.is_running), None)
+    remove = platform.remove_member(orphaned_ids[0] if len(orphaned_ids) == 1 else "ID")
     steps = platform.join_anew()
-    if gone or not seen.members:  # kubeadm reset removes it where the API server answers
+    # `kubeadm reset` has already removed the member if the API server was reachable at the time.
+    if orphaned_ids or not observation.members:
         steps = hint(
             "Remove the node's old member:", ShellCommand(running.command(remove) if running else remove), steps
         )
-    return steps if seen.has_quorum else hint(regain, steps)
+    return steps if observation.has_quorum else hint(quorum_hint, steps)
 
 
 @rule.host(
@@ -194,11 +202,14 @@ def _join_again(seen: HostsObservation, node: NodeReport) -> str:
     )
 )
 def started_twice(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    """The kubelet starts every file that does not begin with a dot, whatever it ends with (kubelet, file source)."""
+    """Report pods that are defined by more than one manifest.
+
+    The kubelet's file source loads every file whose name does not start with a dot, regardless of its extension.
+    """
     manifests = node.manifests.value or ()
-    for pod, copies in sorted(Counter(m.pod for m in manifests if m.pod).items()):
+    for pod, copies in sorted(Counter(manifest.pod for manifest in manifests if manifest.pod).items()):
         if copies > 1:
-            files = [m.file for m in manifests if m.pod == pod]
+            files = [manifest.file for manifest in manifests if manifest.pod == pod]
             extra = next((name for name in files if name != f"{pod}.yaml"), files[1])
             yield Found(
                 f"{copies} files in {node.manifests_dir} define the pod {pod}: {listing(files)}",
@@ -247,13 +258,14 @@ def unreadable(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     )
 )
 def other_directory(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    said = node.static_pod_path.rstrip("/")
-    if said and node.manifests_dir and said != node.manifests_dir.rstrip("/"):
+    kubelet_directory = node.static_pod_path.rstrip("/")
+    if kubelet_directory and node.manifests_dir and kubelet_directory != node.manifests_dir.rstrip("/"):
         yield Found(
-            f"the kubelet reads static pods from {said}, but etcd-dr is configured to use {node.manifests_dir}",
+            f"the kubelet reads static pods from {kubelet_directory}, but etcd-dr is configured to use "
+            f"{node.manifests_dir}",
             hint(
-                f"Set control_plane.static_pod.manifests_dir to {said} in the etcd-dr configuration. To confirm the "
-                "kubelet's setting, run:",
+                f"Set control_plane.static_pod.manifests_dir to {kubelet_directory} in the etcd-dr configuration. "
+                "To confirm the kubelet's setting, run:",
                 ShellCommand(node.command("grep staticPodPath /var/lib/kubelet/config.yaml")),
             ),
         )
@@ -268,18 +280,18 @@ def other_directory(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The member names and peer URLs of all nodes.",
     )
 )
-def same_identity(seen: HostsObservation) -> Iterator[Found]:
-    nodes_of: dict[tuple[str, str], list[str]] = {}
-    for node in seen.nodes:
+def same_identity(observation: HostsObservation) -> Iterator[Found]:
+    nodes_by_identity: dict[tuple[str, str], list[str]] = {}
+    for node in observation.nodes:
         if node.etcd is not None and node.etcd.settings:
             urls = set(node.etcd.urls("initial-advertise-peer-urls"))
-            real = [url for url in urls if urlsplit(url).hostname not in ("localhost", "127.0.0.1", "::1")]
-            for claim in [("member name", node.etcd.member_name), *(("peer URL", url) for url in real)]:
-                nodes_of.setdefault(claim, []).append(node.name)
-    for (what, value), nodes in sorted(nodes_of.items()):
+            external_urls = [url for url in urls if urlsplit(url).hostname not in ("localhost", "127.0.0.1", "::1")]
+            for identity in [("member name", node.etcd.member_name), *(("peer URL", url) for url in external_urls)]:
+                nodes_by_identity.setdefault(identity, []).append(node.name)
+    for (kind, value), nodes in sorted(nodes_by_identity.items()):
         if len(nodes) > 1:
             yield Found(
-                f"{' and '.join(nodes)} have the same {what}: {value}",
+                f"{' and '.join(nodes)} have the same {kind}: {value}",
                 f"A manifest or systemd unit was copied between nodes ({listing(nodes)}), but the name and addresses "
                 "were not updated. Correct --name, --initial-advertise-peer-urls and --advertise-client-urls in the "
                 "copy.",
@@ -298,46 +310,48 @@ def same_identity(seen: HostsObservation) -> Iterator[Found]:
         "The file that --config-file or ETCD_CONFIG_FILE specifies.",
     )
 )
-def config_file(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def config_file(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     fault = node.config_fault
     if fault is None:
         return
-    others_run = any(other.is_running for other in seen.nodes if other is not node)
-    now = " (etcd is running but would fail to restart)" if node.is_running else ""
+    other_node_runs = any(other.is_running for other in observation.nodes if other is not node)
+    suffix = " (etcd is running but would fail to restart)" if node.is_running else ""
     yield Found(
-        f"the etcd configuration file {fault.path} {fault.problem}{now}",
+        f"the etcd configuration file {fault.path} {fault.problem}{suffix}",
         hint(
-            _mend_config(seen, node, fault),
+            _mend_config(observation, node, fault),
             "Do not remove any member or wipe any data until the file is fixed. Without this file, the location of "
             "the data directory is unknown. After you fix the file, check again:",
             ShellCommand("etcd-dr doctor"),
         ),
         evidence={"path": fault.path, "line": fault.line},
-        severity=Severity.WARNING if others_run or node.is_running else Severity.CRITICAL,
+        severity=Severity.WARNING if other_node_runs or node.is_running else Severity.CRITICAL,
     )
 
 
-def _mend_config(seen: HostsObservation, node: NodeReport, fault: ConfigFault) -> str:
+def _mend_config(observation: HostsObservation, node: NodeReport, fault: ConfigFault) -> str:
     if fault.line is not None:
-        around = f"sed -n {max(1, fault.line - 3)},{fault.line + 2}p {fault.path}"
+        show_command = f"sed -n {max(1, fault.line - 3)},{fault.line + 2}p {fault.path}"
         return hint(
             f"Correct line {fault.line}, which etcd cannot parse. To show the surrounding lines, run:",
-            ShellCommand(node.command(around)),
+            ShellCommand(node.command(show_command)),
         )
     if not fault.is_missing:
         return hint("Check the file's type, owner and permissions:", ShellCommand(node.command(f"ls -ld {fault.path}")))
-    beside = node.command(f"ls -la {PurePosixPath(fault.path).parent}")
-    said = hint("Look for a renamed file or a backup copy in the same directory, and restore it:", ShellCommand(beside))
-    for other in seen.nodes:
+    list_command = node.command(f"ls -la {PurePosixPath(fault.path).parent}")
+    advice = hint(
+        "Look for a renamed file or a backup copy in the same directory, and restore it:", ShellCommand(list_command)
+    )
+    for other in observation.nodes:
         path = other.etcd.settings.get("config-file") if other.etcd is not None else None
         if path:
             return hint(
-                said,
+                advice,
                 f"If there is no copy, use the file from {other.name} as a template, and change the name and "
                 "addresses to match this node:",
                 ShellCommand(other.command(f"cat {path}")),
             )
-    return said
+    return advice
 
 
 @rule.host(
@@ -352,21 +366,25 @@ def _mend_config(seen: HostsObservation, node: NodeReport, fault: ConfigFault) -
         "--config-file is combined with other flags or environment variables.",
     )
 )
-def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    show = node.command(seen.show_settings(node))
+def flags(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    show_command = node.command(observation.show_settings(node))
     etcd = node.etcd
     data = node.data
     is_fresh = data is not None and (data.is_empty or data.is_unused)
-    hidden = etcd.hidden if etcd is not None else node.why_unknown
-    if hidden and node.config_fault is None and not any(m.problem for m in node.manifests.value or ()):
+    unknown_reason = etcd.hidden if etcd is not None else node.why_unknown
+    if (
+        unknown_reason
+        and node.config_fault is None
+        and not any(manifest.problem for manifest in node.manifests.value or ())
+    ):
         yield Found(
-            f"cannot determine etcd's startup settings: {hidden}",
+            f"cannot determine etcd's startup settings: {unknown_reason}",
             hint(
                 "During a recovery, etcd-dr can stop and start this member, but cannot configure it to join a "
                 "cluster. Check how etcd is started:",
-                ShellCommand(show),
+                ShellCommand(show_command),
             ),
-            about=hidden,
+            about=unknown_reason,
         )
     if etcd is None:
         return
@@ -378,36 +396,38 @@ def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
                 "Move the settings that you need into that file, and remove the ignored settings to avoid "
                 "confusion. To compare the two, run:",
                 ShellCommand(node.command(f"cat {path}")),
-                ShellCommand(show),
+                ShellCommand(show_command),
             ),
             evidence={"path": path},
             about="ignored",
         )
-    problem = _contradiction(etcd) if is_fresh and not hidden else ""
+    problem = _contradiction(etcd) if is_fresh and not unknown_reason else ""
     if problem:
         yield Found(
             f"the etcd flags are inconsistent: {problem}",
             hint(
                 "etcd fails to start with these flags if its data directory is empty. Check the flags:",
-                ShellCommand(show),
+                ShellCommand(show_command),
             ),
             about=problem,
         )
 
 
 def _contradiction(etcd: Launch) -> str:
-    """Return what is wrong with flags that etcd compares only while it has no data (embed/config.go,
-    PeerURLsMapAndToken)."""
+    """Describe an inconsistency in the bootstrap flags, or return an empty string if they are consistent.
+
+    etcd validates these flags only if it has no data (embed/config.go, PeerURLsMapAndToken).
+    """
     members = etcd.initial_members
     if not members:
         return ""
     if etcd.member_name not in members:
         return f"--name {etcd.member_name} is not in --initial-cluster ({listing(members)})"
-    own = members[etcd.member_name]
-    said = etcd.urls("initial-advertise-peer-urls")
-    if said and set(own) != set(said):
+    listed_urls = members[etcd.member_name]
+    advertised_urls = etcd.urls("initial-advertise-peer-urls")
+    if advertised_urls and set(listed_urls) != set(advertised_urls):
         return (
-            f"--initial-cluster lists {listing(own)} for this member, but --initial-advertise-peer-urls is "
-            f"{listing(said)}"
+            f"--initial-cluster lists {listing(listed_urls)} for this member, but --initial-advertise-peer-urls is "
+            f"{listing(advertised_urls)}"
         )
     return ""

@@ -1,8 +1,7 @@
-"""Rules on damage that lies in members' files and that nobody sees while they run: their next start,
-or a newer etcd, brings it out.
+"""Rules for latent problems in the members' data files, which surface only after a restart or an upgrade.
 
-- It is told whenever it is seen, by `health`, `doctor` and `upgrade check` alike, long before somebody upgrades.
-- Why each of these breaks a cluster, and on which releases that was tried, is in docs/concepts/upgrade-checks.md.
+`health` and `doctor` report these problems in addition to `upgrade check`, so that users can fix them early.
+docs/concepts/upgrade-checks.md explains each problem and lists the releases that were tested.
 """
 
 from __future__ import annotations
@@ -26,6 +25,7 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint
 
+_SETTLED_SECONDS = 120
 _DOWNGRADE_OPEN = Code(
     "etcd.downgrade_open",
     "critical, warning",
@@ -39,7 +39,7 @@ _DOWNGRADE_OPEN = Code(
 
 
 def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Platform) -> Found:
-    """`running` None: not known, then the worse reading counts."""
+    """Describe an unfinished downgrade to `target`. If the running version is unknown, assume the worst case."""
     if running is None or _is_trap(target, running):
         return Found(
             f"an unfinished downgrade to {target} prevents etcd 3.5 members from restarting",
@@ -71,51 +71,63 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
 
 
 def _is_trap(target: str, running: EtcdVersion) -> bool:
-    """Whether members do not start again: 3.5 takes a downgrade to 3.4, and cannot make it. One to
-    3.5 is how 3.6 goes back."""
+    """Return whether the unfinished downgrade prevents members from restarting.
+
+    etcd 3.5 accepts a downgrade to 3.4 but cannot complete it. A downgrade from 3.6 to 3.5 is supported.
+    """
     return running.minor_line < (3, 6) and (minor_of(target) or (0, 0)) < running.minor_line
 
 
 @upgrade_rule(_DOWNGRADE_OPEN)
-def downgrade_open_before(seen: UpgradeSurvey) -> Iterator[Found]:
-    databases = ((member.label, member.records.database) for member in seen.members if member.records is not None)
-    open_on = {label: found.versions.downgrade_to for label, found in databases if found is not None}
-    targets = [target for target in open_on.values() if target is not None]
+def downgrade_open_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    databases = ((member.label, member.records.database) for member in upgrade.members if member.records is not None)
+    target_by_member = {label: database.versions.downgrade_to for label, database in databases if database is not None}
+    targets = [target for target in target_by_member.values() if target is not None]
     if targets:
-        found = describe_downgrade(targets[0], running=seen.running, commands=seen.commands)
-        has_arrived = minor_of(targets[0]) == seen.running.minor_line
+        match = describe_downgrade(targets[0], running=upgrade.running, commands=upgrade.commands)
+        runs_target = minor_of(targets[0]) == upgrade.running.minor_line
         yield replace(
-            found,
-            severity=Severity.WARNING if has_arrived else Severity.CRITICAL,
-            evidence={**found.evidence, "databases": listing(label for label, target in open_on.items() if target)},
+            match,
+            severity=Severity.WARNING if runs_target else Severity.CRITICAL,
+            evidence={
+                **match.evidence,
+                "databases": listing(label for label, target in target_by_member.items() if target),
+            },
         )
 
 
 @rule.cluster(_DOWNGRADE_OPEN)
-def downgrade_open(seen: ClusterRound) -> Iterator[Found]:
-    """What members of 3.6 say themselves; of older ones the newest snapshot tells."""
-    running = seen.view.lowest_version
-    newest = seen.snapshots.newest if seen.snapshots is not None else None
-    told = next((status.downgrade_to for _, status in seen.view.statuses if status.downgrade_to), None)
-    if told is None and running is not None and newest is not None and is_of_cluster(seen, newest):
-        stored = newest.database.downgrade_to
-        told = stored if stored is not None and _is_trap(stored, running) else None
-    if told is not None:
-        yield describe_downgrade(told, running=running, commands=seen.commands)
+def downgrade_open(check: ClusterRound) -> Iterator[Found]:
+    """Report an unfinished downgrade.
+
+    etcd 3.6 and later include the downgrade in the member status. For older versions, the rule uses the newest
+    snapshot.
+    """
+    running = check.view.lowest_version
+    newest = check.snapshots.newest if check.snapshots is not None else None
+    target = next((status.downgrade_to for _, status in check.view.statuses if status.downgrade_to), None)
+    if target is None and running is not None and newest is not None and is_of_cluster(check, newest):
+        stored_target = newest.database.downgrade_to
+        target = stored_target if stored_target is not None and _is_trap(stored_target, running) else None
+    if target is not None:
+        yield describe_downgrade(target, running=running, commands=check.commands)
 
 
 @rule.hosts(_DOWNGRADE_OPEN)
-def downgrade_open_on_nodes(seen: HostsObservation) -> Iterator[Found]:
-    """Of members older than 3.6, which do not tell it. All have the same record: the first one is enough."""
-    if any(finding.code == _DOWNGRADE_OPEN.name for finding in seen.health):
+def downgrade_open_on_nodes(observation: HostsObservation) -> Iterator[Found]:
+    """Report an unfinished downgrade from the database files, for etcd versions before 3.6.
+
+    All members store the same record, so only the first affected node is reported.
+    """
+    if any(finding.code == _DOWNGRADE_OPEN.name for finding in observation.health):
         return
-    for node in seen.nodes:
+    for node in observation.nodes:
         database = node.records.database if node.records is not None else None
         running = EtcdVersion.parse(node.etcd_version or "") if node.etcd is not None else None
         target = database.versions.downgrade_to if database is not None else None
         if target is not None and running is not None and _is_trap(target, running):
-            found = describe_downgrade(target, running=running, commands=platform_named(seen.platform))
-            yield replace(found, evidence={**found.evidence, "node": node.name})
+            match = describe_downgrade(target, running=running, commands=platform_named(observation.platform))
+            yield replace(match, evidence={**match.evidence, "node": node.name})
             return
 
 
@@ -131,30 +143,30 @@ def downgrade_open_on_nodes(seen: HostsObservation) -> Iterator[Found]:
         may_pass=True,
     )
 )
-def version_held_back(seen: ClusterRound) -> Iterator[Found]:
-    """It rises within seconds once every listed member runs the new minor (server/etcdserver, monitorVersions)."""
-    lines = set()
-    for endpoint, status in seen.view.statuses:
+def version_held_back(check: ClusterRound) -> Iterator[Found]:
+    """Report a storage version that is older than the version that all members run.
+
+    etcd normally updates it within seconds after the last member is upgraded (server/etcdserver, monitorVersions).
+    """
+    version_pairs = set()
+    for endpoint, status in check.view.statuses:
         metrics = endpoint.http.metrics.value
         started_at = metrics.process_started_at if metrics is not None else None
-        if status.downgrade_to or started_at is None or seen.now.timestamp() - started_at < _SETTLED_SECONDS:
+        if status.downgrade_to or started_at is None or check.now.timestamp() - started_at < _SETTLED_SECONDS:
             return
         version = EtcdVersion.parse(status.version)
-        lines.add((version.minor_line if version is not None else None, minor_of(status.storage_version)))
-    minor, stored = lines.pop() if len(lines) == 1 else (None, None)
-    if minor is not None and stored is not None and minor >= (3, 6) and stored < minor:
+        version_pairs.add((version.minor_line if version is not None else None, minor_of(status.storage_version)))
+    minor, storage = version_pairs.pop() if len(version_pairs) == 1 else (None, None)
+    if minor is not None and storage is not None and minor >= (3, 6) and storage < minor:
         yield Found(
-            f"all members run etcd {minor_text(minor)}, but the storage version is still {minor_text(stored)}",
+            f"all members run etcd {minor_text(minor)}, but the storage version is still {minor_text(storage)}",
             hint(
                 "Previously removed members may have reappeared. Compare the member list with your nodes. Before "
                 "you remove any member, run the upgrade check and read its instructions:",
                 ShellCommand(f"etcd-dr upgrade check --to {minor_text(minor)}"),
             ),
-            evidence={"running": minor_text(minor), "storage": minor_text(stored)},
+            evidence={"running": minor_text(minor), "storage": minor_text(storage)},
         )
-
-
-_SETTLED_SECONDS = 120
 
 
 _REMOVED = Code(
@@ -178,86 +190,98 @@ _LEARNER = Code(
 
 
 def _misrecorded(
-    found: tuple[MisrecordedMember, ...], *, owner: str, running: EtcdVersion | None, commands: Platform
+    records: tuple[MisrecordedMember, ...], *, owner: str, running: EtcdVersion | None, commands: Platform
 ) -> Iterator[Found]:
-    for advice in advise(found, owner=owner, version=running, commands=commands):
-        if advice.is_really is not Misrecorded.LEARNER:  # that is `member.never_votes`
+    for advice in advise(records, owner=owner, version=running, commands=commands):
+        if advice.is_really is not Misrecorded.LEARNER:  # Learners are reported as `member.never_votes`.
             yield Found(
                 advice.summary,
                 advice.next_step,
-                evidence={"members": listing(each.said for each in found if each.is_really is advice.is_really)},
+                evidence={
+                    "members": listing(record.said for record in records if record.is_really is advice.is_really)
+                },
                 code=(_REMOVED if advice.is_really is Misrecorded.REMOVED else _LEARNER).name,
                 severity=Severity.INFO if advice.is_note else None,
             )
 
 
 @upgrade_rule(_REMOVED, _LEARNER)
-def misrecorded_before(seen: UpgradeSurvey) -> Iterator[Found]:
-    is_believed = bool(seen.minors) and seen.coming.minor >= BELIEVES_ITS_DATABASE
-    alike: dict[frozenset[MisrecordedMember], list[str]] = {}
-    for member, wrong in seen.misrecorded:
-        alike.setdefault(frozenset(wrong), []).append(member.label)
-    for found_in_all, owners in alike.items():
-        wrong = tuple(sorted(found_in_all, key=lambda each: (each.name, each.id)))
-        for found in _misrecorded(wrong, owner=listing(owners), running=seen.running, commands=seen.commands):
-            evidence = {**found.evidence, "databases": listing(owners)}
-            yield replace(found, evidence=evidence, severity=Severity.CRITICAL if is_believed else found.severity)
+def misrecorded_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    target_trusts_database = bool(upgrade.minors) and upgrade.coming.minor >= BELIEVES_ITS_DATABASE
+    owners_by_records: dict[frozenset[MisrecordedMember], list[str]] = {}
+    for member, stale_records in upgrade.misrecorded:
+        owners_by_records.setdefault(frozenset(stale_records), []).append(member.label)
+    for shared_records, owners in owners_by_records.items():
+        stale_records = tuple(sorted(shared_records, key=lambda record: (record.name, record.id)))
+        for match in _misrecorded(
+            stale_records, owner=listing(owners), running=upgrade.running, commands=upgrade.commands
+        ):
+            evidence = {**match.evidence, "databases": listing(owners)}
+            yield replace(
+                match, evidence=evidence, severity=Severity.CRITICAL if target_trusts_database else match.severity
+            )
 
 
 @rule.hosts(_REMOVED, _LEARNER)
-def misrecorded_on_nodes(seen: HostsObservation) -> Iterator[Found]:
-    """What the members' own files show, unless the newest snapshot told it."""
-    told = {finding.code for finding in seen.health}
-    for node in seen.nodes:
+def misrecorded_on_nodes(observation: HostsObservation) -> Iterator[Found]:
+    """Report incorrect member records in the nodes' databases, unless the health check already reported them."""
+    reported_codes = {finding.code for finding in observation.health}
+    for node in observation.nodes:
         running = EtcdVersion.parse(node.etcd_version or "") if node.etcd is not None else None
         if node.records is None or running is None:
             continue
-        live = seen.members if seen.members and running.minor_line < BELIEVES_ITS_DATABASE else None
-        wrong = node.records.misrecorded(live)
-        commands = platform_named(seen.platform)
-        for found in _misrecorded(wrong, owner=node.name, running=running, commands=commands):
-            if found.code not in told:
-                told.add(found.code)
-                yield replace(found, evidence={**found.evidence, "node": node.name})
+        live_members = (
+            observation.members if observation.members and running.minor_line < BELIEVES_ITS_DATABASE else None
+        )
+        stale_records = node.records.misrecorded(live_members)
+        commands = platform_named(observation.platform)
+        for match in _misrecorded(stale_records, owner=node.name, running=running, commands=commands):
+            if match.code not in reported_codes:
+                reported_codes.add(match.code)
+                yield replace(match, evidence={**match.evidence, "node": node.name})
 
 
 @rule.cluster(_REMOVED, _LEARNER)
-def misrecorded(seen: ClusterRound) -> Iterator[Found]:
-    """What the newest snapshot of this cluster shows, unless every member has cleared its database since.
+def misrecorded(check: ClusterRound) -> Iterator[Found]:
+    """Report incorrect member records in the cluster's newest snapshot.
 
-    Learners need a second start, which only the next snapshot shows: they are told until then.
+    Records of removed members are ignored if every member has repaired its database since the snapshot. Stale learner
+    records need a second restart, so they are reported until a newer snapshot shows the repair.
     """
-    newest = seen.snapshots.newest if seen.snapshots else None
-    if newest is None or not is_of_cluster(seen, newest):
+    newest = check.snapshots.newest if check.snapshots else None
+    if newest is None or not is_of_cluster(check, newest):
         return
-    wrong = newest.database.misrecorded_members
-    if wrong and all_cleared(seen, since=newest.taken_at):
-        wrong = tuple(each for each in wrong if not each.is_removed)
-    if not wrong:
+    stale_records = newest.database.misrecorded_members
+    if stale_records and all_cleared(check, since=newest.taken_at):
+        stale_records = tuple(record for record in stale_records if not record.is_removed)
+    if not stale_records:
         return
-    running = seen.view.lowest_version
+    running = check.view.lowest_version
     owner = newest.source.member_name or newest.source.member_id or "a member"
-    for found in _misrecorded(wrong, owner=owner, running=running, commands=seen.commands):
-        yield replace(found, evidence={**found.evidence, "snapshot_id": newest.id})
+    for match in _misrecorded(stale_records, owner=owner, running=running, commands=check.commands):
+        yield replace(match, evidence={**match.evidence, "snapshot_id": newest.id})
 
 
-def is_of_cluster(seen: ClusterRound, newest: Manifest) -> bool:
-    """Whether a snapshot was taken of the cluster in view. Talos tells no cluster id: then its members do."""
-    if newest.source.kind == "talos":
-        return seen.has_members_of(newest)
-    return seen.view.cluster_id is not None and newest.source.cluster_id == id_text(seen.view.cluster_id)
+def is_of_cluster(check: ClusterRound, snapshot: Manifest) -> bool:
+    """Return whether the snapshot was taken from the checked cluster.
+
+    Talos does not report a cluster ID, so Talos snapshots are matched by their members.
+    """
+    if snapshot.source.kind == "talos":
+        return check.has_members_of(snapshot)
+    return check.view.cluster_id is not None and snapshot.source.cluster_id == id_text(check.view.cluster_id)
 
 
-def all_cleared(seen: ClusterRound, *, since: datetime) -> bool:
-    """Whether every listed member was started, since then, with a release that clears its database."""
+def all_cleared(check: ClusterRound, *, since: datetime) -> bool:
+    """Return whether every member was started after `since` with a release that repairs its stored member list."""
 
-    def is_cleared(row: ListedMember) -> bool:
+    def is_repaired(row: ListedMember) -> bool:
         version = EtcdVersion.parse(row.status.version) if row.status else None
         metrics = row.seen.http.metrics.value if row.seen else None
         started_at = metrics.process_started_at if metrics else None
         return bool(version and version.clears_member_list and started_at and started_at > since.timestamp())
 
-    return all(map(is_cleared, seen.view.listed))
+    return all(map(is_repaired, check.view.listed))
 
 
 _V2_CONTENT = Code(
@@ -271,9 +295,9 @@ _V2_CONTENT = Code(
 
 
 def _v2_content(paths: tuple[str, ...], commands: Platform) -> Found:
-    # Users and roles lie beside the keys, where `rm` does not reach.
-    of_logins = {"/2/users": "user remove NAME", "/2/roles": "role remove NAME"}
-    delete = of_logins.get(paths[0]) or f"rm --recursive {shlex.quote(paths[0])}"
+    # Users and roles are stored outside the key space, so `etcdctl rm` cannot delete them.
+    auth_commands = {"/2/users": "user remove NAME", "/2/roles": "role remove NAME"}
+    delete = auth_commands.get(paths[0]) or f"rm --recursive {shlex.quote(paths[0])}"
     return Found(
         f'the v2 store contains user data ({listing(paths)}), so etcd 3.6 and later fail to start with "detected '
         'disallowed custom content in v2store"',
@@ -290,20 +314,20 @@ def _v2_content(paths: tuple[str, ...], commands: Platform) -> Found:
 
 
 @rule.hosts(_V2_CONTENT)
-def v2_content_on_nodes(seen: HostsObservation) -> Iterator[Found]:
-    for node in seen.nodes:
+def v2_content_on_nodes(observation: HostsObservation) -> Iterator[Found]:
+    for node in observation.nodes:
         snapshot = node.records.raft_snapshot if node.records is not None else None
         if snapshot is not None and snapshot.users_content:
-            yield replace(_v2_content(snapshot.users_content, platform_named(seen.platform)), member=node.name)
+            yield replace(_v2_content(snapshot.users_content, platform_named(observation.platform)), member=node.name)
 
 
 @upgrade_rule(_V2_CONTENT)
-def v2_content_before(seen: UpgradeSurvey) -> Iterator[Found]:
-    for member in seen.members:
+def v2_content_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    for member in upgrade.members:
         snapshot = member.records.raft_snapshot if member.records is not None else None
-        if snapshot is not None and snapshot.users_content and seen.reaches(3, 6):
+        if snapshot is not None and snapshot.users_content and upgrade.reaches(3, 6):
             yield replace(
-                _v2_content(snapshot.users_content, seen.commands), member=member.label, severity=Severity.CRITICAL
+                _v2_content(snapshot.users_content, upgrade.commands), member=member.label, severity=Severity.CRITICAL
             )
 
 
@@ -317,48 +341,54 @@ def v2_content_before(seen: UpgradeSurvey) -> Iterator[Found]:
         "The WAL of each member (member/wal).",
     )
 )
-def v2_requests_before(seen: UpgradeSurvey) -> Iterator[Found]:
-    """3.6 ends at what it did not make itself; 3.7.0 to 3.7.3 also at what each start of a 3.5 member
-    leaves (docs/concepts/upgrade-checks.md)."""
-    wrong = {
-        member.label: request
-        for member in seen.members
-        for request in (member.records.requests[:1] if member.records is not None else ())
-        if (seen.reaches(3, 6) and not request.is_own) or seen.ends_at_own_requests
-    }
-    if not wrong:
+def v2_requests_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    """Report v2 requests in the WAL that would crash the target version.
+
+    etcd 3.6 crashes on v2 requests other than its own internal requests. etcd 3.7.0 to 3.7.3 also crash on the internal
+    requests that a 3.5 member writes at every start. See docs/concepts/upgrade-checks.md.
+    """
+    fatal_requests = {}
+    for member in upgrade.members:
+        if member.records is None or not member.records.requests:
+            continue
+        request = member.records.requests[0]
+        if (upgrade.reaches(3, 6) and not request.is_own) or upgrade.ends_at_own_requests:
+            fatal_requests[member.label] = request
+    if not fatal_requests:
         return
-    first = next(iter(wrong.values()))
-    makes_more = any(member.settings is not None and serves_v2(member.settings) for member in seen.members)
-    renew = seen.commands.renew_raft_snapshots()
-    passes_over = hint(
-        "Upgrade to etcd 3.7.4 or later instead, which skips these requests.", seen.commands.choose_release("3.7.4")
+    first = next(iter(fatal_requests.values()))
+    is_v2_enabled = any(member.settings is not None and serves_v2(member.settings) for member in upgrade.members)
+    renew = upgrade.commands.renew_raft_snapshots()
+    newer_release_hint = hint(
+        "Upgrade to etcd 3.7.4 or later instead, which skips these requests.", upgrade.commands.choose_release("3.7.4")
     )
-    yield Found(
-        (
-            f"etcd {seen.coming} would crash at startup because the WAL of {listing(wrong)} contains v2 API "
-            f"requests, such as {first}"
+
+    summary = (
+        f"etcd {upgrade.coming} would crash at startup because the WAL of {listing(fatal_requests)} contains v2 API "
+        f"requests, such as {first}"
+    )
+    if first.method == "QGET":
+        summary += " (on etcd 3.4 or with --enable-v2, every health probe writes a v2 request to the WAL)"
+
+    steps = []
+    if is_v2_enabled:
+        steps.append(
+            "Remove --enable-v2 first. While this flag is set, every health probe writes another v2 request to "
+            "the WAL, which would crash the new etcd version."
         )
-        + (
-            " (on etcd 3.4 or with --enable-v2, every health probe writes a v2 request to the WAL)"
-            if first.method == "QGET"
-            else ""
-        ),
+    if upgrade.reaches(3, 6):
+        steps.append("Before the upgrade, make each member write a new raft snapshot.")
+    else:
+        steps += [newer_release_hint, "Alternatively, make each member write a new raft snapshot before the upgrade."]
+    yield Found(
+        summary,
         hint(
-            (
-                "Remove --enable-v2 first. While this flag is set, every health probe writes another v2 request to "
-                "the WAL, which would crash the new etcd version."
-            )
-            if makes_more
-            else None,
-            "Before the upgrade, make each member write a new raft snapshot."
-            if seen.reaches(3, 6)
-            else hint(passes_over, "Alternatively, make each member write a new raft snapshot before the upgrade."),
+            *steps,
             renew,
             "Then run the check again:",
-            ShellCommand(f"etcd-dr upgrade check --to {seen.asked}"),
+            ShellCommand(f"etcd-dr upgrade check --to {upgrade.asked}"),
         ),
-        evidence={label: f"{request} at index {request.index}" for label, request in wrong.items()},
+        evidence={label: f"{request} at index {request.index}" for label, request in fatal_requests.items()},
     )
 
 
@@ -373,16 +403,20 @@ def v2_requests_before(seen: UpgradeSurvey) -> Iterator[Found]:
         "The `meta/storageVersion` record in each database.",
     )
 )
-def storage_version_before(seen: UpgradeSurvey) -> Iterator[Found]:
-    for member in seen.members:
+def storage_version_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    for member in upgrade.members:
         database = member.records.database if member.records is not None else None
         storage = minor_of(database.versions.storage) if database is not None else None
-        running = (member.running or seen.running).minor_line
+        running = (member.running or upgrade.running).minor_line
         if storage is not None and storage > running:
             yield Found(
                 f"the database has storage version {minor_text(storage)}, but the member runs etcd "
                 f"{minor_text(running)}"
-                + (f"; etcd {seen.coming} would fail to start on this database" if seen.coming.minor < storage else ""),
+                + (
+                    f"; etcd {upgrade.coming} would fail to start on this database"
+                    if upgrade.coming.minor < storage
+                    else ""
+                ),
                 hint(
                     f"A snapshot from etcd {minor_text(storage)} was restored on this member. Take a snapshot now:",
                     ShellCommand("etcd-dr snapshot save"),
@@ -392,5 +426,5 @@ def storage_version_before(seen: UpgradeSurvey) -> Iterator[Found]:
                 ),
                 member=member.label,
                 evidence={"storage": minor_text(storage), "running": minor_text(running)},
-                severity=Severity.CRITICAL if seen.coming.minor < storage else Severity.WARNING,
+                severity=Severity.CRITICAL if upgrade.coming.minor < storage else Severity.WARNING,
             )

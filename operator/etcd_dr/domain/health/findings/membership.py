@@ -1,4 +1,4 @@
-"""Rules on who is a member: that all show the same list, that everyone on it has joined, and that each has its node."""
+"""Rules for cluster membership: consistent member lists, learners, and the mapping between members and nodes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from etcd_dr.domain.text import count, for_count
 from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.hints import ShellCommand, hint
 
-_OFF = ("0", "f", "false")  # strconv.ParseBool
+_OFF = ("0", "f", "false")  # The values that Go's strconv.ParseBool treats as false, in lowercase.
 
 
 @rule.member(
@@ -37,18 +37,18 @@ _OFF = ("0", "f", "false")  # strconv.ParseBool
         "Remove the flag now. `etcd-dr doctor` shows the file and the line.",
     )
 )
-def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+def forces_new_cluster(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     flags = parse_flags(endpoint.http.command_line.value or ())
     if flags.get("force-new-cluster", "0").lower() not in _OFF:
         yield Found(
             "the member was started with --force-new-cluster, so its next restart would remove all other members "
             "from the cluster",
             hint(
-                f"Remove the flag now, while the cluster is still healthy. Edit {seen.commands.settings}.",
+                f"Remove the flag now, while the cluster is still healthy. Edit {check.commands.settings}.",
                 "To find where the flag is set, run:",
                 ShellCommand("etcd-dr doctor"),
             ),
-            evidence={"voters": len(seen.view.members.voters) if seen.view.members else None},
+            evidence={"voters": len(check.view.members.voters) if check.view.members else None},
         )
 
 
@@ -61,36 +61,36 @@ def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: Mem
         may_pass=True,
     )
 )
-def lists_differ(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    reference = seen.view.shown
-    shown = endpoint.members.value
-    if reference is None or shown is None:
+def lists_differ(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+    reference = check.view.shown
+    member_list = endpoint.members.value
+    if reference is None or member_list is None:
         return
-    here = _rows(shown)
-    there = _rows(reference)
-    if here.keys() != there.keys():
+    actual = _rows(member_list)
+    expected = _rows(reference)
+    if actual.keys() != expected.keys():
         yield Found(
             "this member reports a different member list than the most up-to-date member",
             hint(
                 "The member should catch up within seconds. If it does not, it is partitioned or was restored "
                 "separately. To show its member list, run:",
-                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
+                ShellCommand(check.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
             ),
             evidence={
-                "only_here": listing(text for row, text in here.items() if row not in there),
-                "missing_here": listing(text for row, text in there.items() if row not in here),
-                "compared_with": seen.view.members_from,
+                "only_here": listing(text for row, text in actual.items() if row not in expected),
+                "missing_here": listing(text for row, text in expected.items() if row not in actual),
+                "compared_with": check.view.members_from,
             },
         )
 
 
 def _rows(members: MemberList) -> dict[tuple[int, bool, tuple[str, ...]], str]:
-    """Return what counts of each member, with the words for it."""
+    """Return a description of each member, keyed by the fields that must match across member lists."""
     return {
-        (m.id, m.is_learner, tuple(sorted(m.peer_urls))): (
-            f"{m.label} ({'learner' if m.is_learner else 'voter'}, {listing(m.peer_urls)})"
+        (member.id, member.is_learner, tuple(sorted(member.peer_urls))): (
+            f"{member.label} ({'learner' if member.is_learner else 'voter'}, {listing(member.peer_urls)})"
         )
-        for m in members.members
+        for member in members.members
     }
 
 
@@ -102,37 +102,39 @@ def _rows(members: MemberList) -> dict[tuple[int, bool, tuple[str, ...]], str]:
         "Start the member or remove it.",
     )
 )
-def never_started(seen: ClusterRound) -> Iterator[Found]:
-    for row in seen.view.listed:
+def never_started(check: ClusterRound) -> Iterator[Found]:
+    for row in check.view.listed:
         if not row.has_started:
             yield Found(
                 "the member was added but never started"
                 + ("" if row.member.is_learner else ", and it still counts toward quorum"),
-                _start_or_remove(seen, row.member),
+                _start_or_remove(check, row.member),
                 member=row.label,
                 evidence={"peer_urls": listing(row.member.peer_urls), "is_learner": row.member.is_learner},
             )
 
 
-def _start_or_remove(seen: ClusterRound, member: Member) -> str:
-    """Return what can be done; the list is changed through the quorum only.
+def _start_or_remove(check: ClusterRound, member: Member) -> str:
+    """Return a hint for a member that was added but never started. Removing the member requires quorum.
 
-    A member that joins asks the others for their versions, without a deadline, and serves its peers only afterwards:
-    two that start at once wait for each other for ever (server/etcdserver/cluster_util.go,
+    Members must join one at a time. A joining member queries its peers' versions without a timeout before it serves
+    peer requests, so two members that start together deadlock (server/etcdserver/cluster_util.go,
     getDowngradeEnabledFromRemotePeers).
     """
     start = f"Start the member at {listing(member.peer_urls)} with --initial-cluster-state=existing."
-    if sum(not row.has_started for row in seen.view.listed) > 1:
+    if sum(not row.has_started for row in check.view.listed) > 1:
         start += (
             " Wait until this member serves requests before you start the next member. Members that join "
             "simultaneously block each other."
         )
-    if seen.quorum.verdict.is_held:
+    if check.quorum.verdict.is_held:
         return hint(
-            start, "Alternatively, remove the member:", ShellCommand(seen.commands.remove_member(id_text(member.id)))
+            start, "Alternatively, remove the member:", ShellCommand(check.commands.remove_member(id_text(member.id)))
         )
-    may_vote = [row for row in seen.view.listed if not row.member.is_learner and (row.seen or not row.has_started)]
-    if member.is_learner or len(may_vote) < (seen.quorum.needed or 0):
+    potential_voters = [
+        row for row in check.view.listed if not row.member.is_learner and (row.seen or not row.has_started)
+    ]
+    if member.is_learner or len(potential_voters) < (check.quorum.needed or 0):
         return hint(
             "Starting this member would not restore quorum. Restore quorum first. List the recovery methods:",
             ShellCommand("etcd-dr recover assess"),
@@ -153,21 +155,21 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
         "Stop the process and move its data directory aside.",
     )
 )
-def not_listed(seen: ClusterRound) -> Iterator[Found]:
-    for endpoint, status in seen.view.statuses:
-        if seen.view.members is not None and seen.view.members.by_id(status.member_id) is None:
+def not_listed(check: ClusterRound) -> Iterator[Found]:
+    for endpoint, status in check.view.statuses:
+        if check.view.members is not None and check.view.members.by_id(status.member_id) is None:
             yield Found(
                 "the member was removed from the cluster, but its process is still running",
                 hint(
                     "Stop the process and move its data directory aside. To show the current member list, run:",
                     ShellCommand(
-                        seen.commands.etcdctl(
-                            seen.view.members_from or endpoint.endpoint, "member", "list", "-w", "table"
+                        check.commands.etcdctl(
+                            check.view.members_from or endpoint.endpoint, "member", "list", "-w", "table"
                         )
                     ),
                 ),
                 member=endpoint.endpoint,
-                evidence={"member_id": id_text(status.member_id), "compared_with": seen.view.members_from},
+                evidence={"member_id": id_text(status.member_id), "compared_with": check.view.members_from},
             )
 
 
@@ -185,26 +187,28 @@ def not_listed(seen: ClusterRound) -> Iterator[Found]:
         "Promote the learner, or find out why it does not catch up.",
     ),
 )
-def learner(seen: ClusterRound) -> Iterator[Found]:
-    readings = [metrics for endpoint in seen.view.answering if (metrics := endpoint.http.metrics.value) is not None]
-    disputed = {each.member.id for each in seen.view.disputed}
-    most_applied = max((status.raft_applied_index for _, status in seen.view.statuses), default=0)
-    for row in seen.view.listed:
+def learner(check: ClusterRound) -> Iterator[Found]:
+    readings = [metrics for endpoint in check.view.answering if (metrics := endpoint.http.metrics.value) is not None]
+    disputed = {dispute.member.id for dispute in check.view.disputed}
+    max_applied_index = max((status.raft_applied_index for _, status in check.view.statuses), default=0)
+    for row in check.view.listed:
         if not (row.member.is_learner and row.has_started) or row.member.id in disputed:
             continue
-        since = _learner_since(seen, row.member.id)
-        waited = (seen.now - since).total_seconds()
-        is_stuck = waited >= seen.thresholds.learner_stuck_seconds
+        since = _learner_since(check, row.member.id)
+        waited_seconds = (check.now - since).total_seconds()
+        is_stuck = waited_seconds >= check.thresholds.learner_stuck_seconds
         yield Found(
-            f"the member has been a learner for {count(round(waited / 60), 'minute')}"
+            f"the member has been a learner for {count(round(waited_seconds / 60), 'minute')}"
             if is_stuck
             else "the member is a learner and does not vote",
-            seen.commands.promote(id_text(row.member.id)),
+            check.commands.promote(id_text(row.member.id)),
             member=row.label,
             evidence={
                 "learner_since": exact_time_document(since),
-                "entries_behind": most_applied - row.status.raft_applied_index if row.status else None,
-                "promote_failures": max((sum(m.learner_promote_failures.values()) for m in readings), default=0.0),
+                "entries_behind": max_applied_index - row.status.raft_applied_index if row.status else None,
+                "promote_failures": max(
+                    (sum(metrics.learner_promote_failures.values()) for metrics in readings), default=0.0
+                ),
             },
             code="member.learner_stuck" if is_stuck else "member.learner",
         )
@@ -220,24 +224,24 @@ def learner(seen: ClusterRound) -> Iterator[Found]:
         may_pass=True,
     )
 )
-def never_votes(seen: ClusterRound) -> Iterator[Found]:
-    for each in seen.view.disputed:
-        if each.never_votes:
-            member_id = id_text(each.member.id)
-            way_out = hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr recover assess"))
-            if seen.quorum.verdict.is_held:
-                by_hand = hint(ShellCommand(seen.commands.remove_member(member_id)), seen.commands.join_anew())
-                way_out = hint(
+def never_votes(check: ClusterRound) -> Iterator[Found]:
+    for dispute in check.view.disputed:
+        if dispute.never_votes:
+            member_id = id_text(dispute.member.id)
+            remedy = hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr recover assess"))
+            if check.quorum.verdict.is_held:
+                manual_steps = hint(ShellCommand(check.commands.remove_member(member_id)), check.commands.join_anew())
+                remedy = hint(
                     "Plan a recovery to replace the member:",
                     ShellCommand("etcd-dr recover plan"),
                     "To replace it manually instead, remove it by ID and then add it again:",
-                    by_hand,
+                    manual_steps,
                 )
             yield Found(
-                f"the member is listed as a voting member but never votes: {_WITNESSES[each.witness]}",
-                hint("The member can no longer be promoted and does not count toward quorum.", way_out),
-                member=each.member.label,
-                evidence={"member_id": member_id, "member_list": "voter", each.witness.value: "learner"},
+                f"the member is listed as a voting member but never votes: {_WITNESSES[dispute.witness]}",
+                hint("The member can no longer be promoted and does not count toward quorum.", remedy),
+                member=dispute.member.label,
+                evidence={"member_id": member_id, "member_list": "voter", dispute.witness.value: "learner"},
             )
 
 
@@ -247,10 +251,10 @@ _WITNESSES = {
 }
 
 
-def _learner_since(seen: ClusterRound, member_id: int) -> datetime:
-    """Return the oldest round from which on no list had it as a voter, or without it."""
-    since = seen.now
-    for earlier in reversed(seen.history):
+def _learner_since(check: ClusterRound, member_id: int) -> datetime:
+    """Return the time of the earliest health check since which the member has continuously been a learner."""
+    since = check.now
+    for earlier in reversed(check.history):
         lists = [endpoint.members.value for endpoint in earlier.endpoints if endpoint.members.value is not None]
         if not lists:
             continue
@@ -269,8 +273,8 @@ def _learner_since(seen: ClusterRound, member_id: int) -> datetime:
         "Add the member's client URL to `etcd.endpoints`, or run the check on the member's host.",
     )
 )
-def unwatched(seen: ClusterRound) -> Iterator[Found]:
-    out_of_reach = [row for row in seen.view.listed if row.is_out_of_reach and row.has_started]
+def unwatched(check: ClusterRound) -> Iterator[Found]:
+    out_of_reach = [row for row in check.view.listed if row.is_out_of_reach and row.has_started]
     if out_of_reach:
         yield Found(
             f"{listing(sorted(row.label for row in out_of_reach))}: {OUT_OF_REACH}",
@@ -278,7 +282,7 @@ def unwatched(seen: ClusterRound) -> Iterator[Found]:
             evidence={"client_urls": listing({url: None for row in out_of_reach for url in row.member.client_urls})},
             severity=Severity.INFO,
         )
-    for row in seen.view.listed:
+    for row in check.view.listed:
         if row.seen is None and not row.tried and row.has_started and row not in out_of_reach:
             urls = listing(row.member.client_urls)
             yield Found(
@@ -298,35 +302,43 @@ def unwatched(seen: ClusterRound) -> Iterator[Found]:
         "The member list, compared with each node's member ID, peer URLs and name.",
     )
 )
-def members_without_nodes(seen: HostsObservation) -> Iterator[Found]:
-    if any(node.etcd is None for node in seen.nodes):
-        return  # the node that could not be read may be the one
-    # etcd 3.6 lists what its database has, and every member ends when one of these is removed.
-    left = [f.evidence.get("members") for f in seen.health if f.code == "members.removed_in_database"]
-    on_nodes = {member.id for node in seen.nodes if (member := seen.member_of(node)) is not None}
-    stored = [node.records.stored_members for node in seen.nodes if node.records is not None]
-    on_nodes |= {each.id for one in stored if one is not None for each in one.misrecorded() if each.is_removed}
-    for member in seen.members:
+def members_without_nodes(observation: HostsObservation) -> Iterator[Found]:
+    if any(node.etcd is None for node in observation.nodes):
+        return  # The member may run on a node that could not be inspected.
+
+    # etcd 3.6 lists removed members that remain in its database. Skip them, because removing one crashes all members.
+    stale_members = [
+        str(finding.evidence.get("members"))
+        for finding in observation.health
+        if finding.code == "members.removed_in_database"
+    ]
+    explained_ids = {member.id for node in observation.nodes if (member := observation.member_of(node)) is not None}
+    for node in observation.nodes:
+        stored = node.records.stored_members if node.records is not None else None
+        if stored is not None:
+            explained_ids |= {record.id for record in stored.misrecorded() if record.is_removed}
+
+    for member in observation.members:
         member_id = id_text(member.id)
-        if member.id not in on_nodes and not any(f"({member_id})" in str(each) for each in left):
+        if member.id not in explained_ids and not any(f"({member_id})" in names for names in stale_members):
             vote = (
                 "The member is a learner and does not vote yet"
                 if member.is_learner
                 else "The member counts toward quorum"
             )
-            way_out = hint(
+            remedy = hint(
                 "If the node is permanently gone, remove the member by ID, not by name:",
                 ShellCommand(f"etcdctl member remove {member_id}"),
             )
-            if seen.has_quorum is False:
-                way_out = hint(
+            if observation.has_quorum is False:
+                remedy = hint(
                     "If the node is permanently gone, restore quorum first, because members cannot be removed "
                     "without quorum. List the recovery methods:",
                     ShellCommand("etcd-dr recover assess"),
                 )
             yield Found(
                 f"member {member.label} ({member_id}) does not run on any of the inspected nodes",
-                hint(f"{vote}. If its node exists, add the node to control_plane.nodes.", way_out),
+                hint(f"{vote}. If its node exists, add the node to control_plane.nodes.", remedy),
                 member=member.label,
                 evidence={"peer_urls": listing(member.peer_urls), "is_learner": member.is_learner},
             )
@@ -341,8 +353,13 @@ def members_without_nodes(seen: HostsObservation) -> Iterator[Found]:
         "The member list, compared with each node's member ID, peer URLs and name.",
     )
 )
-def node_without_member(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    if not seen.members or node.etcd is None or not node.etcd.settings or seen.member_of(node) is not None:
+def node_without_member(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    if (
+        not observation.members
+        or node.etcd is None
+        or not node.etcd.settings
+        or observation.member_of(node) is not None
+    ):
         return
     has_data = node.data is not None and not node.data.is_empty
     yield Found(
@@ -369,23 +386,23 @@ def node_without_member(seen: HostsObservation, node: NodeReport) -> Iterator[Fo
         "The member list, compared with the inspected nodes.",
     )
 )
-def nodes_unseen(seen: TalosObservation) -> Iterator[Found]:
-    others = [m for m in seen.membership if seen.node_of(m) is None]
-    if not seen.is_whole or not others or not seen.answering:
+def nodes_unseen(observation: TalosObservation) -> Iterator[Found]:
+    uninspected = [member for member in observation.membership if observation.node_of(member) is None]
+    if not observation.is_whole or not uninspected or not observation.answering:
         return
-    asked = [node.host for node in seen.nodes]
-    hosts = [urlsplit(url).hostname or "" for m in others for url in m.peer_urls[:1]]
+    inspected_hosts = [node.host for node in observation.nodes]
+    hosts = [urlsplit(url).hostname or "" for member in uninspected for url in member.peer_urls[:1]]
     yield Found(
         (
-            f"{len(others)} of {count(len(seen.membership), 'member')} "
-            f"{for_count(len(others), 'runs on a node that was', 'run on nodes that were')} not inspected: "
+            f"{len(uninspected)} of {count(len(observation.membership), 'member')} "
+            f"{for_count(len(uninspected), 'runs on a node that was', 'run on nodes that were')} not inspected: "
         )
-        + listing(map(_label_of, others)),
+        + listing(map(_label_of, uninspected)),
         hint(
             "Specify every control-plane node by its own address:",
-            ShellCommand(f"etcd-dr doctor --nodes {','.join(dict.fromkeys([*asked, *hosts]))}"),
+            ShellCommand(f"etcd-dr doctor --nodes {','.join(dict.fromkeys([*inspected_hosts, *hosts]))}"),
         ),
-        evidence={"looked_at": listing(asked)},
+        evidence={"looked_at": listing(inspected_hosts)},
     )
 
 
@@ -398,9 +415,9 @@ def nodes_unseen(seen: TalosObservation) -> Iterator[Found]:
         "EtcdMemberList.",
     )
 )
-def member_count(seen: TalosObservation) -> Iterator[Found]:
-    voters = sum(not m.is_learner for m in seen.membership)
-    if seen.has_quorum is not False and voters > 5 and voters % 2:
+def member_count(observation: TalosObservation) -> Iterator[Found]:
+    voters = sum(not member.is_learner for member in observation.membership)
+    if observation.has_quorum is not False and voters > 5 and voters % 2:
         yield Found(
             f"the cluster has {voters} voting members, so every write waits for {voters // 2 + 1} of them",
             hint(
@@ -420,18 +437,19 @@ def member_count(seen: TalosObservation) -> Iterator[Found]:
         "The peer URLs, compared with the addresses from cluster discovery.",
     )
 )
-def ghosts(seen: TalosObservation) -> Iterator[Found]:
-    """A member on an address that no control plane node has: left over from a node that was replaced
-    or re-addressed."""
-    discovered = [mapping(row.spec) for node in seen.nodes for row in node.cluster_members.value or ()]
+def ghosts(observation: TalosObservation) -> Iterator[Found]:
+    """Report members whose address matches no control plane node, usually because a node was replaced or moved."""
+    discovered = [mapping(row.spec) for node in observation.nodes for row in node.cluster_members.value or ()]
     if not discovered:
         return
-    known = {node.host for node in seen.control_planes}
-    known |= {str(a) for row in discovered if row.get("machineType") != "worker" for a in items(row.get("addresses"))}
-    asked = next((n.host for n in seen.answering if n.status.is_known), "NODE")
-    for member in seen.membership:
+    node_addresses = {node.host for node in observation.control_planes}
+    for spec in discovered:
+        if spec.get("machineType") != "worker":
+            node_addresses.update(map(str, items(spec.get("addresses"))))
+    reachable_host = next((node.host for node in observation.answering if node.status.is_known), "NODE")
+    for member in observation.membership:
         hosts = {urlsplit(url).hostname for url in member.peer_urls}
-        if hosts and not hosts & known:
+        if hosts and not hosts & node_addresses:
             yield Found(
                 f"member {_label_of(member)} does not run on any control-plane node",
                 hint(
@@ -439,10 +457,10 @@ def ghosts(seen: TalosObservation) -> Iterator[Found]:
                     "methods:",
                     ShellCommand("etcd-dr recover assess"),
                 )
-                if seen.has_quorum is False
+                if observation.has_quorum is False
                 else hint(
                     "If the member's node is permanently gone, remove the member by ID:",
-                    ShellCommand(talosctl(asked, "etcd", "remove-member", id_text(member.id))),
+                    ShellCommand(talosctl(reachable_host, "etcd", "remove-member", id_text(member.id))),
                 ),
                 evidence={"peer_urls": listing(member.peer_urls)},
                 about=id_text(member.id),
@@ -461,16 +479,21 @@ def ghosts(seen: TalosObservation) -> Iterator[Found]:
         "The learners in EtcdMemberList, and how long their etcd service has been running.",
     )
 )
-def talos_learner(seen: TalosObservation) -> Iterator[Found]:
-    """Talos promotes a learner for ten minutes after it joined and never again (siderolabs/talos#13710)."""
-    voter = next((n.host for n in seen.answering if n.status.value and not n.status.value.is_learner), "VOTER")
-    for member in seen.membership:
+def talos_learner(observation: TalosObservation) -> Iterator[Found]:
+    """Report learners on Talos.
+
+    Talos tries to promote a learner only for the first ten minutes after it joins (siderolabs/talos#13710).
+    """
+    voter = next(
+        (node.host for node in observation.answering if node.status.value and not node.status.value.is_learner), "VOTER"
+    )
+    for member in observation.membership:
         if not member.is_learner:
             continue
-        node = seen.node_of(member)
+        node = observation.node_of(member)
         service = node.service("etcd") if node else None
         started = [event.at for event in service.events if event.at and event.state == "Running"] if service else []
-        minutes = (seen.taken_at - started[-1]).total_seconds() / 60 if started else None
+        minutes = (observation.taken_at - started[-1]).total_seconds() / 60 if started else None
         is_stuck = minutes is not None and minutes > 11
         next_step = hint(
             "Talos promotes learners one at a time, within ten minutes of joining. In released Talos versions, each "
@@ -485,9 +508,9 @@ def talos_learner(seen: TalosObservation) -> Iterator[Found]:
                 "Talos will no longer promote this learner. Remove the member, then wipe the etcd data on its node:",
                 ShellCommand(f"{remove} && {wipe}"),
             )
-        since = f" for {count(round(minutes), 'minute')}" if minutes is not None else ""
+        duration_text = f" for {count(round(minutes), 'minute')}" if minutes is not None else ""
         yield Found(
-            f"{_label_of(member)} {'has been' if since else 'is'} a learner{since}",
+            f"{_label_of(member)} {'has been' if duration_text else 'is'} a learner{duration_text}",
             next_step,
             member=node.address if node else None,
             evidence={"member_id": id_text(member.id), "minutes": round(minutes) if minutes is not None else None},
@@ -497,35 +520,51 @@ def talos_learner(seen: TalosObservation) -> Iterator[Found]:
 
 
 @rule.host(*FAULTS[Cause.ADDRESS_CHANGED].codes)
-def host_readdressed(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    """A flag that is out of date harms nobody, as etcd reads it once: it counts where the others miss the member."""
-    member = seen.member_of(node)
-    own = node.etcd.urls("initial-advertise-peer-urls") if node.etcd is not None else ()
-    if node.etcd is None or not own or (member is None and seen.members):
+def host_readdressed(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    """Report a node whose advertised peer URLs differ from the URLs registered in the cluster.
+
+    etcd reads the flag only at bootstrap, so the mismatch is harmless as long as the peers can reach the member.
+    """
+    member = observation.member_of(node)
+    advertised_urls = node.etcd.urls("initial-advertise-peer-urls") if node.etcd is not None else ()
+    if node.etcd is None or not advertised_urls or (member is None and observation.members):
         return
     listed = member.peer_urls if member is not None else None
-    in_vain = sought_in_vain(node.etcd, node.data, listed=listed, addresses=node.addresses)
-    known = listed or in_vain
-    if not known or any(same_place(a, b) for a in own for b in known):
+    outdated_urls = sought_in_vain(node.etcd, node.data, listed=listed, addresses=node.addresses)
+    registered_urls = listed or outdated_urls
+    if not registered_urls or any(
+        same_place(advertised, registered) for advertised in advertised_urls for registered in registered_urls
+    ):
         return
-    is_missed = bool(in_vain) or any(
-        found.code in ("peer.disconnected", "member.unreachable")
+    is_unreachable = bool(outdated_urls) or any(
+        finding.code in ("peer.disconnected", "member.unreachable")
         and member is not None
-        and member.label in (found.about, found.member)
-        for found in seen.health
+        and member.label in (finding.about, finding.member)
+        for finding in observation.health
     )
+    if not is_unreachable:
+        severity = Severity.INFO
+    elif observation.has_quorum is False:
+        severity = Severity.CRITICAL
+    else:
+        severity = Severity.WARNING
+
+    command = node.command("ip -brief address")
     yield Found(
-        *told(Cause.ADDRESS_CHANGED, known=listing(known), own=listing(own), look=node.command("ip -brief address")),
-        severity=(Severity.CRITICAL if seen.has_quorum is False else Severity.WARNING) if is_missed else Severity.INFO,
+        *told(Cause.ADDRESS_CHANGED, known=listing(registered_urls), own=listing(advertised_urls), look=command),
+        severity=severity,
     )
 
 
 @rule.talos_node(*FAULTS[Cause.ADDRESS_CHANGED].codes)
-def readdressed(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    """Peer URLs cannot be changed without quorum (siderolabs/talos#12720, #9075)."""
+def readdressed(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+    """Report a Talos node whose addresses differ from its member's peer URLs.
+
+    Peer URLs cannot be changed without quorum (siderolabs/talos#12720, #9075).
+    """
     status = node.status.value
     addresses = set(node.advertised_addresses)
-    member = next((m for m in seen.membership if status and m.id == status.member_id), None)
+    member = next((member for member in observation.membership if status and member.id == status.member_id), None)
     if addresses and member is not None and not addresses & {urlsplit(url).hostname for url in member.peer_urls}:
         yield Found(
             "the node's addresses do not match the peer URLs of its etcd member",
@@ -535,5 +574,8 @@ def readdressed(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 def _label_of(member: Member) -> str:
-    """Return name and id: removals go by the id, and names may be empty after a reboot."""
+    """Return the member's name and ID.
+
+    The ID is needed to remove the member, and the name may be empty after a reboot.
+    """
     return f"{member.name or 'unnamed'} ({id_text(member.id)})"

@@ -1,8 +1,8 @@
-"""What the rules on members and nodes say where the nodes are pods: kubectl in the place of a login and a shell.
+"""Adapt member and node findings to a StatefulSet by replacing the shell commands in their hints with kubectl.
 
-- etcd's image has no shell, and a keeper sees files only. What is judged of owners, modes and mounts would be the
-  keeper's, or is made by the kubelet (`fsGroup`, Secrets): those findings are left out.
-- That etcd does not run is left out where the rules on pods say why.
+The etcd image has no shell, so files are inspected from a utility pod. Findings about ownership, permissions and mounts
+are dropped, because they would describe that pod or settings that the kubelet manages (`fsGroup`, Secrets). A finding
+that etcd is down is dropped if a pod finding already explains the cause.
 """
 
 from __future__ import annotations
@@ -153,33 +153,41 @@ _COPY_HELD_OPEN = "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/d
 def in_words_of_pods(
     findings: Iterable[Finding], report: StatefulSetReport, nodes: Sequence[NodeReport] = ()
 ) -> Iterator[Finding]:
-    """Yield the findings that hold for pods, with commands for this set. `nodes` are what the doctor saw of them."""
+    """Yield the findings that apply to pods, with hints rewritten for this StatefulSet.
+
+    `nodes` holds the results of inspecting the pods, if `doctor` has done so.
+    """
     findings = tuple(findings)
-    explained = {found.member for found in findings if found.code.startswith("pod.")}
-    if any(found.code == "statefulset.missing" for found in findings):
+    explained = {finding.member for finding in findings if finding.code.startswith("pod.")}
+    if any(finding.code == "statefulset.missing" for finding in findings):
         explained |= set(report.members)
-    running = next((pod for pod in report.members if "running" in report.status(pod).get("state", {})), "POD")
-    for found in findings:
-        is_told = found.code in _DOES_NOT_RUN and found.member in explained
-        if found.code in _NOT_OF_PODS or is_told or (found.code == "etcd.flags" and report.statefulset is None):
+    running_pod = next((pod for pod in report.members if "running" in report.status(pod).get("state", {})), "POD")
+    for finding in findings:
+        is_explained = finding.code in _DOES_NOT_RUN and finding.member in explained
+        if (
+            finding.code in _NOT_OF_PODS
+            or is_explained
+            or (finding.code == "etcd.flags" and report.statefulset is None)
+        ):
             continue
-        named = (found.member or "").rpartition("//")[2].partition(".")[0]  # a silent one is known by its URL
-        pod = named if named in report.members else running
-        node = next((each for each in nodes if each.name == pod), NodeReport(pod))
-        summary = found.summary
-        text = _NEXT_STEPS.get(found.code)
-        if found.code in ("data.missing", "data.damaged") and node.is_running and (data := node.data) is not None:
-            if data.is_unused:  # a set starts etcd on a new claim at once, and nothing was deleted under it
+        # An unreachable member is identified by its URL.
+        hostname = (finding.member or "").rpartition("//")[2].partition(".")[0]
+        pod = hostname if hostname in report.members else running_pod
+        node = next((candidate for candidate in nodes if candidate.name == pod), NodeReport(pod))
+        summary = finding.summary
+        template = _NEXT_STEPS.get(finding.code)
+        if finding.code in ("data.missing", "data.damaged") and node.is_running and (data := node.data) is not None:
+            if data.is_unused:  # Nothing was deleted. The StatefulSet starts etcd as soon as it has created a new PVC.
                 summary = (
                     f"etcd was started with the empty data directory {data.directory} and has not joined a cluster"
                 )
             elif not data.is_whole:
-                text = _FILES_GONE
-        next_step = fill_hint(text, _commands(report, node, found)) if text else found.next_step
-        yield replace(found, summary=summary, next_step=report.named_in(next_step, pod=pod, serving=running))
+                template = _FILES_GONE
+        next_step = fill_hint(template, _commands(report, node, finding)) if template else finding.next_step
+        yield replace(finding, summary=summary, next_step=report.named_in(next_step, pod=pod, serving=running_pod))
 
 
-def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> dict[str, str]:
+def _commands(report: StatefulSetReport, node: NodeReport, finding: Finding) -> dict[str, str]:
     kubectl = report.kubectl
     pod = node.name
     statefulset = report.statefulset
@@ -187,14 +195,16 @@ def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> di
     settings = node.etcd.settings if node.etcd else {}
     describe = kubectl("describe", "pod", pod)
     claim = statefulset.claim_of(node.etcd.data_dir, pod) if statefulset and node.etcd else None
-    twice = f"{2 * math.ceil(node.disk.total_bytes / (1 << 30))}Gi" if node.disk else "SIZE"
-    larger = json.dumps({"spec": {"resources": {"requests": {"storage": twice}}}}, separators=(",", ":"))
+    doubled_size = f"{2 * math.ceil(node.disk.total_bytes / (1 << 30))}Gi" if node.disk else "SIZE"
+    resize_patch = json.dumps({"spec": {"resources": {"requests": {"storage": doubled_size}}}}, separators=(",", ":"))
     files = (
-        [found.about] if found.about.startswith("/") else [settings.get(f"{of}cert-file", "") for of in ("", "peer-")]
+        [finding.about]
+        if finding.about.startswith("/")
+        else [settings.get(f"{prefix}cert-file", "") for prefix in ("", "peer-")]
     )
-    aside = (f"/proc/1/root{path}" for path in (node.data.kept_by_recoveries if node.data else ()))
+    old_directories = (f"/proc/1/root{path}" for path in (node.data.kept_by_recoveries if node.data else ()))
     debug = ("debug", pod, "--profile=general", "--image=debian:12-slim", f"--target={container}")
-    parts = shlex.join(
+    directories = shlex.join(
         f"/proc/1/root{node.data.directory if node.data else ''}/member/{part}" for part in ("snap", "wal")
     )
     return {
@@ -204,11 +214,13 @@ def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> di
         "edit": kubectl("edit", "statefulset", report.name),
         "claims": kubectl("get", "pvc"),
         "claim": kubectl("get", "pvc", *filter(None, [claim])),
-        "df": kubectl("patch", "pvc", claim or "CLAIM", "-p", larger),
+        "df": kubectl("patch", "pvc", claim or "CLAIM", "-p", resize_patch),
         "certs": "\n".join(dict.fromkeys(_show_certificate(report, path) or describe for path in files)),
         "ca": _show_certificate(report, settings.get("trusted-ca-file", "")) or describe,
-        "remove": kubectl(*debug, "--", "rm", "-rf", *aside),
-        "rescue": kubectl(*debug, "-c", "rescue", "--", "sh", "-c", f"mkdir -p {parts}; {_COPY_HELD_OPEN}; sleep 1d"),
+        "remove": kubectl(*debug, "--", "rm", "-rf", *old_directories),
+        "rescue": kubectl(
+            *debug, "-c", "rescue", "--", "sh", "-c", f"mkdir -p {directories}; {_COPY_HELD_OPEN}; sleep 1d"
+        ),
         "fetch": kubectl("cp", "-c", "rescue", f"{pod}:/tmp/etcd.db", f"{pod}.db"),
         "make_room": platform_named("pods").make_room_by_hand(),
         "node": kubectl("get", "pod", pod, "-o", "wide"),
@@ -217,15 +229,15 @@ def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> di
 
 
 def _show_certificate(report: StatefulSetReport, path: str) -> str:
-    """Return a command that shows the certificate at a path of the pod; empty where no Secret is mounted there."""
+    """Return a command that prints the certificate at `path`, or an empty string if the file is not from a Secret."""
     if report.statefulset is None or (mount := report.statefulset.mount_of(path)) is None:
         return ""
     volumes = report.statefulset.template["spec"].get("volumes") or ()
-    secret = next((each.get("secret") for each in volumes if each["name"] == mount["name"]), None)
+    secret = next((volume.get("secret") for volume in volumes if volume["name"] == mount["name"]), None)
     if not secret:
         return ""
     file = mount.get("subPath") or posixpath.relpath(path, mount["mountPath"])
     key = next((item["key"] for item in secret.get("items") or () if item["path"] == file), file)
     data = shlex.quote("jsonpath={.data." + key.replace(".", r"\.") + "}")
-    shown = "base64 -d | openssl x509 -noout -subject -issuer -dates -ext subjectAltName"
-    return f"{report.kubectl('get', 'secret', secret['secretName'], '-o')} {data} | {shown}"
+    decode_command = "base64 -d | openssl x509 -noout -subject -issuer -dates -ext subjectAltName"
+    return f"{report.kubectl('get', 'secret', secret['secretName'], '-o')} {data} | {decode_command}"

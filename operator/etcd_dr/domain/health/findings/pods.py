@@ -1,8 +1,8 @@
-"""Rules on etcd in a StatefulSet, from what the Kubernetes API says of the set, its pods, claims and volumes.
+"""Rules for etcd in a StatefulSet, based on the StatefulSet, pods, PVCs and volumes in the Kubernetes API.
 
-- `health` and the doctor share them, and need no keeper pod for them. One alone is the doctor's: that a keeper saw nothing.
-- No remedy restarts a pod or deletes anything that has data. Where a chart or Git holds the set, it is to be changed
-  there too.
+Both `health` and `doctor` run these rules. The exception is `pod.claim_unseen`, which needs a utility pod and runs only
+in `doctor`. The remedies avoid restarting pods or deleting data, and remind the user to update the chart or manifest
+that defines the StatefulSet.
 """
 
 from __future__ import annotations
@@ -120,21 +120,31 @@ def unread(report: StatefulSetReport | None, failure: str) -> Iterator[Found]:
         "PVCs that were created more than ten minutes after the StatefulSet, or whose previous volume is Released.",
     )
 )
-def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
-    report = seen.report
-    had_another = {volume["spec"]["claimRef"]["name"] for volume in _released(report)}
-    made = {name: _time(claim) for name, claim in report.claims.items() if seen.now - _time(claim) < _RECENT}
-    new = {name: at for name, at in made.items() if name in had_another or at - _time(found.document) > _MUCH_YOUNGER}
-    pods = [pod for pod in report.members if new.keys() & set(found.claims_of(pod).values())]
-    if len(pods) < quorum_size(max(found.replicas, 1)):
+def began_anew(observation: PodsSeen, statefulset: StatefulSet) -> Iterator[Found]:
+    report = observation.report
+    replaced_claims = {volume["spec"]["claimRef"]["name"] for volume in _released(report)}
+    recent_claims = {
+        name: _time(claim) for name, claim in report.claims.items() if observation.now - _time(claim) < _RECENT
+    }
+    new_claims = {
+        name: created_at
+        for name, created_at in recent_claims.items()
+        if name in replaced_claims or created_at - _time(statefulset.document) > _MUCH_YOUNGER
+    }
+    pods = [pod for pod in report.members if new_claims.keys() & set(statefulset.claims_of(pod).values())]
+    if len(pods) < quorum_size(max(statefulset.replicas, 1)):
         return
-    since = min(new.values())
-    before = seen.revision_stored_before(since)
-    has_its_past = before is not None and seen.revision is not None and seen.revision >= before > 1
+    since = min(new_claims.values())
+    previous_revision = observation.revision_stored_before(since)
+    is_revision_preserved = (
+        previous_revision is not None
+        and observation.revision is not None
+        and observation.revision >= previous_revision > 1
+    )
     created = f"new PVCs were created for {listing(pods)} starting at {since:%Y-%m-%d %H:%M} UTC"
     yield Found(
         f"{created}, but the cluster revision has not decreased"
-        if has_its_past
+        if is_revision_preserved
         else f"etcd may have been bootstrapped again with empty data: {created}",
         hint(
             "New PVCs are expected after a recovery or a scale-up. If the old PVCs were lost, block pod scheduling "
@@ -143,11 +153,11 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
             ShellCommand("etcd-dr recover assess"),
         ),
         evidence={
-            "set_made": ago(_time(found.document), now=seen.now),
-            "revision": seen.revision,
-            "revision_before": before,
+            "set_made": ago(_time(statefulset.document), now=observation.now),
+            "revision": observation.revision,
+            "revision_before": previous_revision,
         },
-        severity=Severity.INFO if has_its_past else Severity.WARNING,
+        severity=Severity.INFO if is_revision_preserved else Severity.WARNING,
     )
 
 
@@ -161,11 +171,11 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         _BY_API,
     )
 )
-def released_volumes(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
-    for volume in _released(seen.report):
+def released_volumes(observation: PodsSeen, _: StatefulSet) -> Iterator[Found]:
+    for volume in _released(observation.report):
         name = volume["metadata"]["name"]
         claim = volume["spec"]["claimRef"]["name"]
-        successor = seen.report.claims.get(claim)
+        successor = observation.report.claims.get(claim)
         yield Found(
             f"volume {name} is Released and contains the data of the deleted PVC {claim}",
             hint(
@@ -174,7 +184,7 @@ def released_volumes(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
                 ShellCommand("etcd-dr recover assess"),
             ),
             about=name,
-            severity=Severity.INFO if successor and seen.now - _time(successor) > _RECENT else Severity.WARNING,
+            severity=Severity.INFO if successor and observation.now - _time(successor) > _RECENT else Severity.WARNING,
         )
 
 
@@ -188,8 +198,8 @@ def released_volumes(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
         _BY_API,
     )
 )
-def claim_deleted(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
-    for name, claim in sorted(seen.report.claims.items()):
+def claim_deleted(observation: PodsSeen, _: StatefulSet) -> Iterator[Found]:
+    for name, claim in sorted(observation.report.claims.items()):
         if "deletionTimestamp" in claim["metadata"] and (volume := claim["spec"].get("volumeName")):
             yield Found(
                 f"PVC {name} is marked for deletion and will be removed when its pod is deleted",
@@ -238,10 +248,11 @@ def claim_unseen(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         _BY_API,
     )
 )
-def held(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
-    if found.is_held:
+def held(observation: PodsSeen, statefulset: StatefulSet) -> Iterator[Found]:
+    if statefulset.is_held:
         yield Found(
-            f"a recovery of {seen.report} has blocked pod scheduling, so a pod that is deleted will not start again",
+            f"a recovery of {observation.report} has blocked pod scheduling, so a pod that is deleted "
+            "will not start again",
             hint(
                 "If a recovery is in progress, wait for it to finish or resume it. Check its status:",
                 ShellCommand("etcd-dr recover status"),
@@ -294,14 +305,14 @@ def held(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         _BY_API,
     ),
 )
-def pod_states(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
-    for pod in seen.report.members if found.replicas else ():
-        if (trouble := _trouble_of(seen.report, pod, now=seen.now)) is not None:
-            yield trouble
+def pod_states(observation: PodsSeen, statefulset: StatefulSet) -> Iterator[Found]:
+    for pod in observation.report.members if statefulset.replicas else ():
+        if (problem := _trouble_of(observation.report, pod, now=observation.now)) is not None:
+            yield problem
 
 
 def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found | None:
-    """Return why a pod does not run etcd; None where it does, or the API shows no reason."""
+    """Return the reason why the pod is not running etcd, or None if the Kubernetes API shows no problem."""
     pod = report.pods.get(name)
     describe = report.kubectl("describe", "pod", name)
     if pod is None:
@@ -320,17 +331,17 @@ def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found
             name,
             code="pod.missing",
         )
-    if silent := _on_silent_node(report, pod, now=now):
-        return silent
+    if node_problem := _on_silent_node(report, pod, now=now):
+        return node_problem
     if gates := [gate["name"] for gate in pod["spec"].get("schedulingGates") or ()]:
-        ours = hint(
+        recovery_hint = hint(
             "Do not remove the gate manually, because the pod's PVC may be empty. Check the status of the recovery, "
             "or assess the cluster:",
             ShellCommand("etcd-dr recover status"),
             ShellCommand("etcd-dr recover assess"),
         )
         next_step = (
-            (ours)
+            recovery_hint
             if GATE in gates
             else hint("Check which controller added the scheduling gate:", ShellCommand(describe))
         )
@@ -346,32 +357,33 @@ def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found
         )
     status = pod.get("status", {})
     containers = [*(status.get("initContainerStatuses") or ()), *filter(None, [report.status(name)])]
-    if looping := next(filter(_ends_again, containers), None):
-        ended = looping["state"].get("terminated") or looping.get("lastState", {}).get("terminated", {})
-        previous = ["--previous"] if "waiting" in looping["state"] else []
+    if crashing := next(filter(_ends_again, containers), None):
+        termination = crashing["state"].get("terminated") or crashing.get("lastState", {}).get("terminated", {})
+        previous = ["--previous"] if "waiting" in crashing["state"] else []
         return Found(
-            f"container {looping['name']} keeps crashing (CrashLoopBackOff): {ended.get('reason', 'Error')}, exit "
-            f"code {ended.get('exitCode')}",
+            f"container {crashing['name']} keeps crashing (CrashLoopBackOff): "
+            f"{termination.get('reason', 'Error')}, exit code {termination.get('exitCode')}",
             hint(
                 "Check the container log for the cause:",
-                ShellCommand(report.kubectl("logs", name, "-c", looping["name"], *previous, "--tail=50")),
+                ShellCommand(report.kubectl("logs", name, "-c", crashing["name"], *previous, "--tail=50")),
                 "Then list the recovery methods for the member:",
                 ShellCommand("etcd-dr recover assess"),
             ),
             name,
-            {"restarts": looping.get("restartCount")},
+            {"restarts": crashing.get("restartCount")},
             code="pod.crash_loop",
         )
-    waits = [each["state"]["waiting"] for each in containers if "waiting" in each.get("state", {})]
+    waits = [container["state"]["waiting"] for container in containers if "waiting" in container.get("state", {})]
     waits += [
-        each for each in status.get("conditions") or () if (each["type"], each["status"]) == ("PodScheduled", "False")
+        condition
+        for condition in status.get("conditions") or ()
+        if (condition["type"], condition["status"]) == ("PodScheduled", "False")
     ]
     if status.get("phase") in ("Pending", "Failed") or waits:
-        why = min(waits, key=lambda each: each.get("reason") in _WHILE_STARTING, default=status)
-        said = one_line(": ".join(filter(None, (why.get("reason"), why.get("message")))))[:_LONGEST_MESSAGE]
-        summary = (
-            f"the pod is {'Failed' if status.get('phase') == 'Failed' else 'Pending'}{f': {said}' if said else ''}"
-        )
+        cause = min(waits, key=lambda wait: wait.get("reason") in _WHILE_STARTING, default=status)
+        detail = one_line(": ".join(filter(None, (cause.get("reason"), cause.get("message")))))[:_LONGEST_MESSAGE]
+        phase = "Failed" if status.get("phase") == "Failed" else "Pending"
+        summary = f"the pod is {phase}: {detail}" if detail else f"the pod is {phase}"
         return Found(
             summary,
             hint("Do not modify or delete the pod's PVC. Check the pod's events for details:", ShellCommand(describe)),
@@ -382,28 +394,36 @@ def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found
 
 
 def _ends_again(container: Document) -> bool:
-    """Between two pauses the kubelet shows the container as ended, and newer ones do so for most of the time."""
+    """Return whether the container keeps crashing.
+
+    The kubelet can report such a container as terminated instead of CrashLoopBackOff. Newer kubelets do so most of the
+    time.
+    """
     state = container.get("state", {})
     has_failed = bool(state.get("terminated", {}).get("exitCode")) and container.get("restartCount", 0) > 0
     return bool(has_failed or state.get("waiting", {}).get("reason") == "CrashLoopBackOff")
 
 
 def _on_silent_node(report: StatefulSetReport, pod: Document, *, now: datetime) -> Found | None:
-    """`deletionTimestamp` is when the grace period ends. Of a silent node's pods the node controller sets Ready alone to False."""
+    """Return a match if the pod is stuck in Terminating or its node has stopped reporting, or None otherwise.
+
+    `deletionTimestamp` is the end of the grace period. If a node stops reporting, the node controller sets the pod's
+    Ready condition to False but leaves ContainersReady unchanged.
+    """
     name = pod["metadata"]["name"]
     node = pod["spec"].get("nodeName")
-    conditions = {each["type"]: each["status"] for each in pod.get("status", {}).get("conditions") or ()}
-    is_ending = "deletionTimestamp" in pod["metadata"]
-    is_marked = (conditions.get("Ready"), conditions.get("ContainersReady")) == ("False", "True")
-    if node and is_ending and now - _time(pod, "deletionTimestamp") > _OVERDUE:
+    conditions = {condition["type"]: condition["status"] for condition in pod.get("status", {}).get("conditions") or ()}
+    is_terminating = "deletionTimestamp" in pod["metadata"]
+    is_marked_not_ready = (conditions.get("Ready"), conditions.get("ContainersReady")) == ("False", "True")
+    if node and is_terminating and now - _time(pod, "deletionTimestamp") > _OVERDUE:
         summary = (
             f"the pod is stuck in Terminating (grace period expired {ago(_time(pod, 'deletionTimestamp'), now=now)})"
         )
-    elif node and is_marked and not is_ending and not pod["spec"].get("readinessGates"):
+    elif node and is_marked_not_ready and not is_terminating and not pod["spec"].get("readinessGates"):
         summary = "the pod is marked as not ready"
     else:
         return None
-    if finalizers := pod["metadata"].get("finalizers") if is_ending else None:
+    if is_terminating and (finalizers := pod["metadata"].get("finalizers")):
         next_step = hint(
             "Find out which controller owns the finalizer and what it is waiting for:",
             ShellCommand(report.kubectl("describe", "pod", name)),
@@ -442,26 +462,30 @@ def _on_silent_node(report: StatefulSetReport, pod: Document, *, now: datetime) 
         "The volumes that the pod template mounts at --data-dir and --wal-dir.",
     )
 )
-def no_volume(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
-    command = found.command(found.pod_name(0), seen.report.values)
+def no_volume(observation: PodsSeen, statefulset: StatefulSet) -> Iterator[Found]:
+    command = statefulset.command(statefulset.pod_name(0), observation.report.values)
     flags = parse_flags(command.arguments)
     variables = command.environment
-    named = (
+    directories = (
         flags.get(flag) or variables.get(f"ETCD_{flag.upper().replace('-', '_')}", "")
         for flag in ("data-dir", "wal-dir")
     )
     is_known = not (command.hidden or "config-file" in flags or "ETCD_CONFIG_FILE" in variables)
-    paths = [path for path in named if is_known and path.startswith("/")]
-    volumes = found.template["spec"].get("volumes") or ()
-    lasting = {
-        each["name"] for each in volumes if not each.keys() & (_ENDS_WITH_POD | {"secret", "configMap", "projected"})
+    paths = [path for path in directories if is_known and path.startswith("/")]
+    volumes = statefulset.template["spec"].get("volumes") or ()
+    persistent_volumes = {
+        volume["name"]
+        for volume in volumes
+        if not volume.keys() & (_ENDS_WITH_POD | {"secret", "configMap", "projected"})
     }
-    lasting |= found.claims_of("").keys()
-    lost = [path for path in paths if (found.mount_of(path) or {}).get("name") not in lasting]
-    if lost or not lasting:
+    persistent_volumes |= statefulset.claims_of("").keys()
+    ephemeral_paths = [
+        path for path in paths if (statefulset.mount_of(path) or {}).get("name") not in persistent_volumes
+    ]
+    if ephemeral_paths or not persistent_volumes:
         yield Found(
-            f"the etcd data{f' in {listing(lost)}' if lost else ''} is not on a persistent volume and will be lost "
-            "when the pod is deleted",
+            f"the etcd data{f' in {listing(ephemeral_paths)}' if ephemeral_paths else ''} is not on a "
+            "persistent volume and will be lost when the pod is deleted",
             hint(
                 "Do not restart any pod. Take a snapshot now:",
                 ShellCommand("etcd-dr snapshot save"),
@@ -482,9 +506,13 @@ def no_volume(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         _BY_API,
     )
 )
-def reclaim_delete(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
-    volumes = seen.report.volumes.value or ()
-    if names := [v["metadata"]["name"] for v in volumes if v["spec"].get("persistentVolumeReclaimPolicy") != "Retain"]:
+def reclaim_delete(observation: PodsSeen, _: StatefulSet) -> Iterator[Found]:
+    volumes = observation.report.volumes.value or ()
+    if names := [
+        volume["metadata"]["name"]
+        for volume in volumes
+        if volume["spec"].get("persistentVolumeReclaimPolicy") != "Retain"
+    ]:
         yield Found(
             f"the reclaim policy is Delete for {len(names)} of {count(len(volumes), 'volume')}, so deleting a PVC "
             "also deletes its volume",
@@ -502,15 +530,15 @@ def reclaim_delete(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
         _BY_API,
     )
 )
-def deletes_claims(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
-    policy = found.spec.get("persistentVolumeClaimRetentionPolicy") or {}
+def deletes_claims(observation: PodsSeen, statefulset: StatefulSet) -> Iterator[Found]:
+    policy = statefulset.spec.get("persistentVolumeClaimRetentionPolicy") or {}
     for key, when in (("whenScaled", "scaled down"), ("whenDeleted", "deleted")):
-        if policy.get(key) == "Delete" and found.claims_of(""):
+        if policy.get(key) == "Delete" and statefulset.claims_of(""):
             yield Found(
-                f"the PVCs will be deleted if {seen.report} is {when} ({key}: Delete)",
+                f"the PVCs will be deleted if {observation.report} is {when} ({key}: Delete)",
                 hint(
                     "Set the retention policy to Retain. This does not restart any pod:",
-                    ShellCommand(_keep_claims(seen.report, key)),
+                    ShellCommand(_keep_claims(observation.report, key)),
                     _AT_THE_SOURCE,
                 ),
                 about=key,
@@ -528,32 +556,39 @@ def deletes_claims(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         "podManagementPolicy, and the readiness and startup probes.",
     )
 )
-def ordered_probe(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
-    probes = [kind for kind in ("readinessProbe", "startupProbe") if _wants_quorum(found.container.get(kind) or {})]
-    if found.is_ordered and found.replicas > 1 and probes:
-        kubectl = seen.report.kubectl
-        file = f"{found.name}-parallel.yaml"
+def ordered_probe(observation: PodsSeen, statefulset: StatefulSet) -> Iterator[Found]:
+    probes = [
+        kind for kind in ("readinessProbe", "startupProbe") if _wants_quorum(statefulset.container.get(kind) or {})
+    ]
+    if statefulset.is_ordered and statefulset.replicas > 1 and probes:
+        kubectl = observation.report.kubectl
+        file = f"{statefulset.name}-parallel.yaml"
         parallel = _spec(podManagementPolicy="Parallel")
-        # Claims that belong to the set are orphaned with the pods; with Retain its controller cannot take them back meanwhile.
-        owns_claims = (found.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenDeleted") == "Delete"
-        first = f"{_keep_claims(seen.report, 'whenDeleted')} && " if owns_claims else ""
+        # PVCs owned by the StatefulSet are orphaned together with the pods. Setting Retain first prevents the
+        # controller from adopting them again in the meantime.
+        owns_claims = (statefulset.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get(
+            "whenDeleted"
+        ) == "Delete"
+        prefix = f"{_keep_claims(observation.report, 'whenDeleted')} && " if owns_claims else ""
+        export = kubectl("patch", "statefulset", statefulset.name, "--dry-run=client", "-o", "yaml", "-p", parallel)
+        delete = kubectl("delete", "statefulset", statefulset.name, "--cascade=orphan")
+        create = kubectl("create", "-f", file)
         yield Found(
-            f"{seen.report} cannot restart after losing all pods, because podManagementPolicy is OrderedReady and "
-            f"the {probes[0]} requires quorum",
+            f"{observation.report} cannot restart after losing all pods, because podManagementPolicy is "
+            f"OrderedReady and the {probes[0]} requires quorum",
             hint(
                 "Recreate the StatefulSet with podManagementPolicy Parallel. The pods and PVCs are not affected:",
-                ShellCommand(
-                    f"{first}{kubectl('patch', 'statefulset', found.name, '--dry-run=client', '-o', 'yaml', '-p', parallel)} "
-                    f"> {file} && {kubectl('delete', 'statefulset', found.name, '--cascade=orphan')} && "
-                    f"{kubectl('create', '-f', file)}"
-                ),
+                ShellCommand(f"{prefix}{export} > {file} && {delete} && {create}"),
                 _AT_THE_SOURCE,
             ),
         )
 
 
 def _wants_quorum(probe: Document) -> bool:
-    """/readyz, /health and `endpoint health` make a linearizable read; Bitnami's healthcheck.sh runs the last."""
+    """Return whether the probe performs a linearizable read, which fails without quorum.
+
+    This applies to /readyz, /health and `etcdctl endpoint health`, which Bitnami's healthcheck.sh also runs.
+    """
     path, _, query = probe.get("httpGet", {}).get("path", "").partition("?")
     if path in ("/readyz", "/readyz/linearizable_read", "/health"):
         return "serializable=true" not in query and "exclude=linearizable_read" not in query
@@ -572,15 +607,15 @@ def _wants_quorum(probe: Document) -> bool:
         "ETCD_DISASTER_RECOVERY in the pod template.",
     )
 )
-def disaster_recovery(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
-    if DISASTER_RECOVERY.is_in_template(seen.report):
+def disaster_recovery(observation: PodsSeen, _: StatefulSet) -> Iterator[Found]:
+    if DISASTER_RECOVERY.is_in_template(observation.report):
         yield Found(
             f"{DISASTER_RECOVERY.title} {DISASTER_RECOVERY.harm}",
             hint(
                 "Disable the feature. This does not restart any pod:",
-                ShellCommand(DISASTER_RECOVERY.turn_off(seen.report)),
+                ShellCommand(DISASTER_RECOVERY.turn_off(observation.report)),
                 "Roll out the change to the pods only while all members are healthy:",
-                ShellCommand(roll_pods(seen.report)),
+                ShellCommand(roll_pods(observation.report)),
                 "When you no longer need the snapshots in the chart's snapshot PVC, also set "
                 "disasterRecovery.enabled=false in the chart values.",
             ),

@@ -1,4 +1,4 @@
-"""Rules on who answers: which members and nodes do, how fast, what they refuse, and whether members keep up."""
+"""Rules for unreachable members and nodes, slow responses, denied requests and replication lag."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ _PEER_MIN_SAMPLES = 20
         "Fix the file that is listed in the finding.",
     )
 )
-def local_fault(seen: ClusterRound) -> Iterator[Found]:
-    faults = local_faults(seen.observation)
+def local_fault(check: ClusterRound) -> Iterator[Found]:
+    faults = local_faults(check.observation)
     for failure in dict.fromkeys(faults.values()):
         yield Found(
             f"cannot query the members because of a problem on this machine: {failure.message}",
@@ -70,33 +70,40 @@ def local_fault(seen: ClusterRound) -> Iterator[Found]:
         "Start the member, or remove the endpoint from the configuration.",
     ),
 )
-def unreachable(seen: ClusterRound) -> Iterator[Found]:
-    ours = local_faults(seen.observation)
-    for row in seen.view.listed:
-        # Users are those of the cluster: a learner that refuses what others take has not come as far as the login.
-        is_catching_up = row.member.is_learner and any(e.status.failure_code == AccessDenied.code for e in row.tried)
-        if row.seen is None and row.tried and not is_catching_up and row.tried[0].endpoint not in ours:
-            yield _silent(seen, row.tried[0], code="member.unreachable", label=row.label, member_id=row.member.id)
-    for endpoint in seen.view.unlisted_silent:
-        if endpoint.endpoint not in ours:
-            yield _silent(seen, endpoint, code="endpoint.unreachable", label=endpoint.endpoint, member_id=None)
+def unreachable(check: ClusterRound) -> Iterator[Found]:
+    local_failures = local_faults(check.observation)
+    for row in check.view.listed:
+        # Users are replicated across the cluster, so a learner that rejects valid credentials has not caught up yet.
+        is_catching_up = row.member.is_learner and any(
+            endpoint.status.failure_code == AccessDenied.code for endpoint in row.tried
+        )
+        if row.seen is None and row.tried and not is_catching_up and row.tried[0].endpoint not in local_failures:
+            yield _silent(check, row.tried[0], code="member.unreachable", label=row.label, member_id=row.member.id)
+    for endpoint in check.view.unlisted_silent:
+        if endpoint.endpoint not in local_failures:
+            yield _silent(check, endpoint, code="endpoint.unreachable", label=endpoint.endpoint, member_id=None)
 
 
 def _silent(
-    seen: ClusterRound, endpoint: EndpointObservation, *, code: str, label: str, member_id: int | None
+    check: ClusterRound, endpoint: EndpointObservation, *, code: str, label: str, member_id: int | None
 ) -> Found:
     failure = endpoint.status.failure or Failure("etcd", "the endpoint was not queried")
     certificate = endpoint.http.certificate.value
     health = endpoint.http.health.value
-    readings = [(other, other.http.metrics.value) for other in seen.view.answering]
-    peers = [seen.view.label_of(e) for e, metrics in readings if metrics and metrics.active_peers.get(member_id or 0)]
-    told = {
-        "http": "answers" if endpoint.http.clock.is_known else "",
-        "stream_from": listing(peers),
-        "certificate_not_after": exact_time_document(certificate.not_after) if certificate is not None else "",
-    }
+    readings = [(other, other.http.metrics.value) for other in check.view.answering]
+    peers = [
+        check.view.label_of(other)
+        for other, metrics in readings
+        if metrics and metrics.active_peers.get(member_id or 0)
+    ]
     evidence: dict[str, EvidenceValue] = {"endpoint": endpoint.endpoint, "error_code": failure.code}
-    evidence |= {name: said for name, said in told.items() if said}
+    if endpoint.http.clock.is_known:
+        evidence["http"] = "answers"
+    if connected_peers := listing(peers):
+        evidence["stream_from"] = connected_peers
+    if certificate is not None:
+        evidence["certificate_not_after"] = exact_time_document(certificate.not_after)
+
     if health is not None and NO_LEADER in health.reason:
         return Found(
             "the member is running, but cannot authenticate clients until the cluster has quorum",
@@ -109,15 +116,15 @@ def _silent(
             evidence=evidence | {"reason": NO_LEADER},
             code=code,
         )
-    next_step = _what_to_do(failure, endpoint.endpoint, seen.commands)
-    if member_id is not None and failure.code == MemberTimeout.code and (fault := _peer_fault(seen, member_id)):
+    next_step = _what_to_do(failure, endpoint.endpoint, check.commands)
+    if member_id is not None and failure.code == MemberTimeout.code and (fault := _peer_fault(check, member_id)):
         evidence["peer_certificate"] = fault
         next_step = (
             f"The member's peer certificate {fault}, so the member cannot connect to its peers. It will not respond "
             "to clients until it is connected. Reissue the certificate from the CA in --peer-trusted-ca-file. See "
             "`etcd-dr docs runbooks/certificates`."
         )
-    if member_id is None and seen.view.listed and all(row.seen for row in seen.view.listed):
+    if member_id is None and check.view.listed and all(row.seen for row in check.view.listed):
         next_step = hint(
             "All cluster members respond at other URLs. Remove this endpoint from etcd.endpoints. To re-add a "
             "removed member at this endpoint, start with:",
@@ -128,26 +135,28 @@ def _silent(
     )
 
 
-def _peer_fault(seen: ClusterRound, member_id: int) -> str:
-    """Return what keeps the other members from trusting this one, as far as its peer port shows it; else nothing."""
-    shown = {p.member_id: p.certificate.value for p in seen.observation.peer_certificates if p.certificate.value}
-    own = shown.pop(member_id, None)
-    if own is None:
+def _peer_fault(check: ClusterRound, member_id: int) -> str:
+    """Return why the other members would reject this member's peer certificate, or an empty string."""
+    certificates = {
+        peer.member_id: peer.certificate.value for peer in check.observation.peer_certificates if peer.certificate.value
+    }
+    certificate = certificates.pop(member_id, None)
+    if certificate is None:
         return ""
-    if own.not_after <= seen.now:
-        return f"expired at {own.not_after:%Y-%m-%dT%H:%M:%SZ}"
-    if own.not_before > seen.now:
-        return f"is not valid before {own.not_before:%Y-%m-%dT%H:%M:%SZ}"
-    authorities = {other.issuer_key_id or other.issuer for other in shown.values()}
-    if authorities and (own.issuer_key_id or own.issuer) not in authorities:
-        return f"was signed by a different CA ({own.issuer}) than the other peer certificates"
+    if certificate.not_after <= check.now:
+        return f"expired at {certificate.not_after:%Y-%m-%dT%H:%M:%SZ}"
+    if certificate.not_before > check.now:
+        return f"is not valid before {certificate.not_before:%Y-%m-%dT%H:%M:%SZ}"
+    authorities = {other.issuer_key_id or other.issuer for other in certificates.values()}
+    if authorities and (certificate.issuer_key_id or certificate.issuer) not in authorities:
+        return f"was signed by a different CA ({certificate.issuer}) than the other peer certificates"
     return ""
 
 
 def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
     host = urlsplit(endpoint).hostname or endpoint
-    by_hand = commands.see_the_process(endpoint)
-    refused = {
+    inspect_command = commands.see_the_process(endpoint)
+    rejection_hints = {
         TlsRefused.code: hint(
             "Check that the configured CA signed the member's certificate, and that the member trusts the client "
             "certificate. Show the member's certificate:",
@@ -157,22 +166,24 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
             "Check the user name, the password and the user's roles:", ShellCommand("etcdctl user get NAME")
         ),
     }
-    if failure.code in refused:
-        return failure.next_step or refused[failure.code]
+    if failure.code in rejection_hints:
+        return failure.next_step or rejection_hints[failure.code]
     if failure.code == MemberTimeout.code:
         return hint(
             "etcd may be waiting for its peers. After a start, etcd does not respond until it has connected to a "
             "majority of the members. Other possible causes are a hung process, a stalled disk, or a firewall that "
             "drops packets.",
             f"Check etcd on {host}:",
-            ShellCommand(by_hand),
+            ShellCommand(inspect_command),
         )
-    from_here = (
+    doctor_hint = (
         hint("To inspect the nodes from this machine, run:", ShellCommand("etcd-dr doctor"))
         if commands.is_examined
         else ""
     )
-    return hint(f"On {host}, check whether etcd is running and why it stopped:", ShellCommand(by_hand), from_here)
+    return hint(
+        f"On {host}, check whether etcd is running and why it stopped:", ShellCommand(inspect_command), doctor_hint
+    )
 
 
 @rule.cluster(
@@ -184,50 +195,66 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
         may_pass=True,
     )
 )
-def slow(seen: ClusterRound) -> Iterator[Found]:
-    limit = seen.thresholds.slow_round_trip_seconds
-    waits = {seen.view.label_of(e): max(_seconds(e.quorum_read), default=0.0) for e in seen.view.answering}
-    for endpoint in _slow_ones(seen, limit):
-        label = seen.view.label_of(endpoint)
-        own = min(_seconds(endpoint.status, endpoint.status_again), default=0.0)
-        needed = max(own, waits[label])
-        others = listing(other for other, seconds in waits.items() if seconds >= limit and other != label)
+def slow(check: ClusterRound) -> Iterator[Found]:
+    limit = check.thresholds.slow_round_trip_seconds
+    read_seconds = {
+        check.view.label_of(endpoint): max(_seconds(endpoint.quorum_read), default=0.0)
+        for endpoint in check.view.answering
+    }
+    for endpoint in _slow_ones(check, limit):
+        label = check.view.label_of(endpoint)
+        status_seconds = min(_seconds(endpoint.status, endpoint.status_again), default=0.0)
+        response_seconds = max(status_seconds, read_seconds[label])
+        others = listing(other for other, seconds in read_seconds.items() if seconds >= limit and other != label)
         yield Found(
-            f"the member took {needed:.1f} s to respond to a status or read request"
-            if needed >= limit
+            f"the member took {response_seconds:.1f} s to respond to a status or read request"
+            if response_seconds >= limit
             else (
-                f"linearizable reads on {others} took up to {max(waits.values()):.1f} s while this member was the "
-                "leader"
+                f"linearizable reads on {others} took up to {max(read_seconds.values()):.1f} s while this "
+                "member was the leader"
             ),
             hint(
                 "Check the member's disk and CPU, and search its log for 'apply request took too long':",
-                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
             ),
             member=label,
             evidence={
-                "status_seconds": round(own, 3),
-                "quorum_read_seconds": round(waits[label], 3),
+                "status_seconds": round(status_seconds, 3),
+                "quorum_read_seconds": round(read_seconds[label], 3),
                 "limit_seconds": limit,
             },
         )
 
 
-def _slow_ones(seen: ClusterRound, limit: float) -> list[EndpointObservation]:
-    """Return the members at fault: a member tells its status by itself, and asks the leader, who asks
-    a majority, for all else."""
-    answering = seen.view.answering
-    by_themselves = [e for e in answering if min(_seconds(e.status, e.status_again), default=0.0) >= limit]
-    waiting = [e for e in answering if any(s >= limit for s in _seconds(e.quorum_read, e.alarms))]
-    leader = next((e for e, status in seen.view.statuses if status.is_leader), None)
-    is_explained = leader in by_themselves or len(answering) - len(by_themselves) < (seen.quorum.needed or 0)
-    left = [e for e in waiting if e not in by_themselves]
-    if is_explained or not any(s >= limit for e in left for s in _seconds(e.quorum_read)):
-        return by_themselves
-    return by_themselves + ([leader] if leader is not None and len(left) > 1 else left)
+def _slow_ones(check: ClusterRound, limit: float) -> list[EndpointObservation]:
+    """Return the members that are responsible for slow responses.
+
+    A member serves status requests locally. Other requests involve the leader and a majority of the members, so the
+    member that received a slow request is not necessarily the cause.
+    """
+    responding = check.view.answering
+    locally_slow = [
+        endpoint
+        for endpoint in responding
+        if min(_seconds(endpoint.status, endpoint.status_again), default=0.0) >= limit
+    ]
+    waiting = [
+        endpoint
+        for endpoint in responding
+        if any(seconds >= limit for seconds in _seconds(endpoint.quorum_read, endpoint.alarms))
+    ]
+    leader = next((endpoint for endpoint, status in check.view.statuses if status.is_leader), None)
+    is_explained = leader in locally_slow or len(responding) - len(locally_slow) < (check.quorum.needed or 0)
+    unexplained = [endpoint for endpoint in waiting if endpoint not in locally_slow]
+    if is_explained or not any(
+        seconds >= limit for endpoint in unexplained for seconds in _seconds(endpoint.quorum_read)
+    ):
+        return locally_slow
+    return locally_slow + ([leader] if leader is not None and len(unexplained) > 1 else unexplained)
 
 
-def _seconds(*answers: Answer[Any]) -> list[float]:
-    return [answer.seconds for answer in answers if answer.is_known and answer.seconds is not None]
+def _seconds(*results: Answer[Any]) -> list[float]:
+    return [result.seconds for result in results if result.is_known and result.seconds is not None]
 
 
 @rule.member(
@@ -239,13 +266,16 @@ def _seconds(*answers: Answer[Any]) -> list[float]:
         may_pass=True,
     )
 )
-def not_ready(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    """Only where quorum is held: without it no member is ready, and quorum.* says so once for all."""
+def not_ready(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+    """Report a member that is not ready although the cluster has quorum.
+
+    Without quorum, no member is ready, and a single `quorum.*` finding covers all of them.
+    """
     health = endpoint.http.health.value
     ready = endpoint.http.ready.value
     failed = ready.failed if ready and not ready.is_passed else ()
     is_unhealthy = health is not None and not health.is_healthy and "ALARM" not in health.reason
-    if seen.quorum.verdict.is_held and (is_unhealthy or set(failed) - {"non_learner"}):
+    if check.quorum.verdict.is_held and (is_unhealthy or set(failed) - {"non_learner"}):
         yield Found(
             "the member reports that it is not ready",
             hint(
@@ -265,16 +295,16 @@ def not_ready(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus
     )
 )
 def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> Iterator[Found]:
-    asked = (("member list", endpoint.members), ("read", endpoint.quorum_read), ("alarms", endpoint.alarms))
-    refused = listing(name for name, answer in asked if answer.failure_code == AccessDenied.code)
-    if refused:
+    requests = (("member list", endpoint.members), ("read", endpoint.quorum_read), ("alarms", endpoint.alarms))
+    denied_requests = listing(name for name, result in requests if result.failure_code == AccessDenied.code)
+    if denied_requests:
         yield Found(
-            f"the member denied permission for these requests: {refused}",
+            f"the member denied permission for these requests: {denied_requests}",
             hint(
                 "Grant the root role to the user that etcd-dr connects as. Snapshots require that role:",
                 ShellCommand("etcdctl user grant-role NAME root"),
             ),
-            evidence={"refused": refused},
+            evidence={"refused": denied_requests},
         )
 
 
@@ -287,35 +317,41 @@ def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> 
         "Run the check on the member's host, or set the metrics URL in `health.http_urls`.",
     )
 )
-def metrics_unread(seen: ClusterRound) -> Iterator[Found]:
-    """etcd may serve its pages elsewhere, often on its own machine alone (--listen-client-http-urls,
-    --listen-metrics-urls)."""
-    without = [e for e, _ in seen.view.statuses if e.http.metrics.failure]
-    if without:
-        url = without[0].endpoint
-        tells_quota = all(status.db_quota_bytes for _, status in seen.view.statuses)
-        page = f"http://{urlsplit(url).hostname}:2381"
+def metrics_unread(check: ClusterRound) -> Iterator[Found]:
+    """Report members whose /metrics endpoint could not be read.
+
+    etcd may serve metrics at a different address, often only on localhost (--listen-client-http-urls,
+    --listen-metrics-urls).
+    """
+    without_metrics = [endpoint for endpoint, _ in check.view.statuses if endpoint.http.metrics.failure]
+    if without_metrics:
+        url = without_metrics[0].endpoint
+        reports_quota = all(status.db_quota_bytes for _, status in check.view.statuses)
+        metrics_url = f"http://{urlsplit(url).hostname}:2381"
         yield Found(
-            f"skipped the {'' if tells_quota else 'quota, '}disk and peer network checks, because /metrics is not "
-            f"readable at the client {for_count(len(without), 'URL', 'URLs')} of "
-            f"{listing(map(seen.view.label_of, without))}",
+            f"skipped the {'' if reports_quota else 'quota, '}disk and peer network checks, because /metrics is not "
+            f"readable at the client {for_count(len(without_metrics), 'URL', 'URLs')} of "
+            f"{listing(map(check.view.label_of, without_metrics))}",
             hint(
                 "etcd serves metrics at the address in --listen-metrics-urls. Set that address in the "
-                f'configuration, for example `health.http_urls: {{"{url}": "{page}"}}`.',
+                f'configuration, for example `health.http_urls: {{"{url}": "{metrics_url}"}}`.',
                 "If the address is reachable only from the member's host, run this command on that host:",
                 ShellCommand("etcd-dr health"),
             ),
-            evidence={"error_code": without[0].http.metrics.failure_code},
+            evidence={"error_code": without_metrics[0].http.metrics.failure_code},
         )
 
 
-def with_places_of_pages(seen: HostsObservation, found: Finding) -> Finding:
-    """Return what a health round found; of pages that it did not find, the nodes tell where etcd serves them."""
-    if found.code != "metrics.unread":
-        return found
-    places = [(node, url) for node in seen.nodes if node.etcd for url in node.etcd.urls("listen-metrics-urls")[:1]]
-    commands = [ShellCommand(node.command(f"curl -s {url}/metrics")) for node, url in places]
-    return replace(found, next_step=hint("Read the metrics on the nodes:", *commands)) if commands else found
+def with_places_of_pages(observation: HostsObservation, finding: Finding) -> Finding:
+    """Rewrite the hint of a `metrics.unread` finding to use the nodes' metrics URLs. Other findings are unchanged."""
+    if finding.code != "metrics.unread":
+        return finding
+    commands = []
+    for node in observation.nodes:
+        urls = node.etcd.urls("listen-metrics-urls") if node.etcd else ()
+        if urls:
+            commands.append(ShellCommand(node.command(f"curl -s {urls[0]}/metrics")))
+    return replace(finding, next_step=hint("Read the metrics on the nodes:", *commands)) if commands else finding
 
 
 @rule.member(
@@ -327,15 +363,15 @@ def with_places_of_pages(seen: HostsObservation, found: Finding) -> Finding:
         may_pass=True,
     )
 )
-def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    """A peer stream that is down between two members that both answer us: their network, not ours."""
+def peer_disconnected(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+    """Report a broken peer connection between two members that are both reachable from this machine."""
     metrics = endpoint.http.metrics.value
     if metrics is None:
         return
-    lost = {peer for peer, is_active in metrics.active_peers.items() if not is_active}
-    for peer in sorted(lost & {status.member_id for _, status in seen.view.statuses}):
-        label = seen.view.label(peer)
-        listed = seen.view.members.by_id(peer) if seen.view.members else None
+    inactive_peers = {peer for peer, is_active in metrics.active_peers.items() if not is_active}
+    for peer in sorted(inactive_peers & {status.member_id for _, status in check.view.statuses}):
+        label = check.view.label(peer)
+        listed = check.view.members.by_id(peer) if check.view.members else None
         urls = listing(listed.peer_urls) if listed else "its peer URL"
         yield Found(
             f"the member has no peer connection to {label}, although both members are reachable from this machine",
@@ -345,7 +381,7 @@ def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
                 ShellCommand("etcd-dr recover assess"),
                 "Otherwise, check that the address is reachable from this member's node, and check the peer "
                 "certificates of both members. Start with this member's log:",
-                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
             ),
             evidence={"peer": label, "peer_urls": urls if listed else None, "disconnects": metrics.peer_disconnects},
             about=label,
@@ -361,19 +397,23 @@ def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         may_pass=True,
     )
 )
-def peer_slow(seen: ClusterRound) -> Iterator[Found]:
-    """Each way is measured from both ends: the member that most slow ways lead to is named once, for all of them."""
-    ways = [way for endpoint in seen.view.answering for way in _slow_ways(seen, endpoint)]
-    while ways:
-        ends: dict[str, set[str]] = {}
-        for one, other in (way.between for way in ways):
-            ends.setdefault(one, set()).add(other)
-            ends.setdefault(other, set()).add(one)
-        worst = max(ends, key=lambda member: len(ends[member]))
-        of_it = [way for way in ways if worst in way.between]
-        ways = [way for way in ways if worst not in way.between]
-        slowest = max(of_it, key=lambda way: way.p99)
-        peers = listing(sorted(ends[worst]))
+def peer_slow(check: ClusterRound) -> Iterator[Found]:
+    """Report slow network links between members.
+
+    Each link is measured from both ends. To avoid duplicates, the links are grouped into one finding for the member
+    with the most slow peers, and this is repeated for the remaining links.
+    """
+    links = [link for endpoint in check.view.answering for link in _slow_ways(check, endpoint)]
+    while links:
+        slow_peers: dict[str, set[str]] = {}
+        for source, destination in (link.between for link in links):
+            slow_peers.setdefault(source, set()).add(destination)
+            slow_peers.setdefault(destination, set()).add(source)
+        worst = max(slow_peers, key=lambda member: len(slow_peers[member]))
+        member_links = [link for link in links if worst in link.between]
+        links = [link for link in links if worst not in link.between]
+        slowest = max(member_links, key=lambda link: link.p99)
+        peers = listing(sorted(slow_peers[worst]))
         yield Found(
             f"the p99 round-trip time to {peers} was up to {slowest.p99:g} s, measured since etcd started"
             if slowest.is_since_start
@@ -389,7 +429,7 @@ def peer_slow(seen: ClusterRound) -> Iterator[Found]:
 
 
 class _SlowWay(NamedTuple):
-    """From one member to another, by their labels."""
+    """A slow network link between two members. `members` holds the labels of the source and the destination."""
 
     between: tuple[str, str]
     p99: float
@@ -397,18 +437,24 @@ class _SlowWay(NamedTuple):
     is_since_start: bool
 
 
-def _slow_ways(seen: ClusterRound, endpoint: EndpointObservation) -> Iterator[_SlowWay]:
-    """A member measures each way twice a minute: of its first ones a single slow one is the 99th percentile."""
+def _slow_ways(check: ClusterRound, endpoint: EndpointObservation) -> Iterator[_SlowWay]:
+    """Yield the slow links from this member to its peers.
+
+    etcd measures each link only twice a minute. Shortly after startup, a single outlier would determine the 99th
+    percentile, so the median is used instead.
+    """
     metrics = endpoint.http.metrics.value
-    limits = seen.thresholds
+    thresholds = check.thresholds
     for peer in sorted(metrics.peer_round_trip if metrics else ()):
-        found = latency(seen, endpoint, partial(_round_trips, peer), min_samples=_PEER_MIN_SAMPLES)
-        count = found.observed.count
-        are_few = found.window_seconds is None and count < limits.disk_min_samples
-        p99 = found.observed.quantile(0.99)
-        judged = found.observed.quantile(0.5 if are_few else 0.99)
-        if p99 and judged and count >= _PEER_MIN_SAMPLES and judged > limits.peer_round_trip_seconds:
-            yield _SlowWay((seen.view.label_of(endpoint), seen.view.label(peer)), p99, count, found.is_since_start)
+        measurement = latency(check, endpoint, partial(_round_trips, peer), min_samples=_PEER_MIN_SAMPLES)
+        count = measurement.observed.count
+        has_few_samples = measurement.window_seconds is None and count < thresholds.disk_min_samples
+        p99 = measurement.observed.quantile(0.99)
+        percentile = measurement.observed.quantile(0.5 if has_few_samples else 0.99)
+        if p99 and percentile and count >= _PEER_MIN_SAMPLES and percentile > thresholds.peer_round_trip_seconds:
+            yield _SlowWay(
+                (check.view.label_of(endpoint), check.view.label(peer)), p99, count, measurement.is_since_start
+            )
 
 
 def _round_trips(peer: int, metrics: MemberMetrics) -> Histogram:
@@ -425,18 +471,18 @@ def _round_trips(peer: int, metrics: MemberMetrics) -> Histogram:
         may_pass=True,
     )
 )
-def applied_lag(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def applied_lag(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     lag = status.raft_index - status.raft_applied_index
-    if lag >= seen.thresholds.applied_lag_warning:
+    if lag >= check.thresholds.applied_lag_warning:
         yield Found(
             f"the member has {count(lag, 'committed entry', 'committed entries')} waiting to be applied; etcd "
             "rejects requests at 5000",
             hint(
                 "The member is busy with a long-running request, or its disk is slow. Check its log:",
-                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
             ),
             evidence={"raft_index": status.raft_index, "raft_applied_index": status.raft_applied_index},
-            severity=Severity.CRITICAL if lag >= seen.thresholds.applied_lag_critical else Severity.WARNING,
+            severity=Severity.CRITICAL if lag >= check.thresholds.applied_lag_critical else Severity.WARNING,
         )
 
 
@@ -449,36 +495,38 @@ def applied_lag(seen: ClusterRound, endpoint: EndpointObservation, status: Membe
         may_pass=True,
     )
 )
-def revision_lag(seen: ClusterRound) -> Iterator[Found]:
-    """Where most are behind the leader, it is named, and not each of them."""
-    newest, ahead = max(seen.view.statuses, key=lambda each: each[1].revision, default=(None, None))
-    if newest is None or ahead is None:
+def revision_lag(check: ClusterRound) -> Iterator[Found]:
+    """Report lagging members. If most members lag behind the leader, report the leader once instead."""
+    newest, newest_status = max(check.view.statuses, key=lambda pair: pair[1].revision, default=(None, None))
+    if newest is None or newest_status is None:
         return
-    lags = [(status.revisions_behind(ahead), endpoint, status.revision) for endpoint, status in seen.view.statuses]
-    behind = [each for each in lags if each[0] >= seen.thresholds.revision_lag]
-    if ahead.is_leader and 1 < len(behind) > len(lags) // 2:
-        names = listing(seen.view.label_of(endpoint) for _, endpoint, _ in behind)
+    lags = [
+        (status.revisions_behind(newest_status), endpoint, status.revision) for endpoint, status in check.view.statuses
+    ]
+    lagging = [(lag, endpoint, revision) for lag, endpoint, revision in lags if lag >= check.thresholds.revision_lag]
+    if newest_status.is_leader and len(lagging) > 1 and len(lagging) > len(lags) // 2:
+        names = listing(check.view.label_of(endpoint) for _, endpoint, _ in lagging)
         yield Found(
-            f"followers {names} are up to {count(max(lag for lag, *_ in behind), 'revision')} behind the leader",
+            f"followers {names} are up to {count(max(lag for lag, *_ in lagging), 'revision')} behind the leader",
             hint(
                 "Either the leader replicates too slowly, or the followers joined recently and are catching up. "
                 "Wait for them to catch up, and check the leader's log:",
-                ShellCommand(seen.commands.see_the_process(newest.endpoint)),
+                ShellCommand(check.commands.see_the_process(newest.endpoint)),
             ),
-            member=seen.view.label_of(newest),
-            evidence={"revision": min(revision for *_, revision in behind), "newest_revision": ahead.revision},
+            member=check.view.label_of(newest),
+            evidence={"revision": min(revision for *_, revision in lagging), "newest_revision": newest_status.revision},
         )
         return
-    for lag, endpoint, revision in behind:
+    for lag, endpoint, revision in lagging:
         yield Found(
             f"the member is {count(lag, 'revision')} behind the most up-to-date member",
             hint(
                 "Let the member catch up before you make other changes. Check its log to see whether it is "
                 "receiving a snapshot or is partitioned:",
-                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
             ),
-            member=seen.view.label_of(endpoint),
-            evidence={"revision": revision, "newest_revision": ahead.revision},
+            member=check.view.label_of(endpoint),
+            evidence={"revision": revision, "newest_revision": newest_status.revision},
         )
 
 
@@ -490,20 +538,20 @@ def revision_lag(seen: ClusterRound) -> Iterator[Found]:
         "Check for leader elections and quorum loss during that period.",
     )
 )
-def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    window = seen.thresholds.failed_proposals_window_seconds
-    earlier = seen.oldest_within(endpoint, window)
+def proposals_failing(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+    window = check.thresholds.failed_proposals_window_seconds
+    earlier = check.oldest_within(endpoint, window)
     metrics = endpoint.http.metrics.value
     before = earlier[1].http.metrics.value if earlier else None
     if metrics is None or before is None:
         return
     failed = increase(metrics.proposals_failed, before.proposals_failed) or 0.0
-    if failed >= seen.thresholds.failed_proposals:
+    if failed >= check.thresholds.failed_proposals:
         yield Found(
             f"{count(round(failed), 'raft proposal')} failed within {count(round(window / 60), 'minute')}",
             hint(
                 "Check the log for leader elections and quorum loss during that period:",
-                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
             ),
             evidence={"failed": failed, "pending": metrics.proposals_pending, "window_seconds": window},
         )
@@ -534,7 +582,7 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         "Whether your ssh client can log in within --timeout.",
     ),
 )
-def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     failure = node.failure
     if failure is None:
         return
@@ -563,7 +611,7 @@ def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found
             hint("Check whether the node is up. Use its console if necessary.", failure.next_step),
             evidence={"place": node.place, "error_code": failure.code},
             code="host.unreachable",
-            severity=Severity.WARNING if seen.answering else Severity.CRITICAL,
+            severity=Severity.WARNING if observation.answering else Severity.CRITICAL,
         )
 
 
@@ -585,7 +633,7 @@ def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found
         "The TLS handshake and the validity period of the client certificate.",
     ),
 )
-def talos_unreachable(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def talos_unreachable(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
     failure = node.version.failure or node.status.failure
     if not node.answers and failure is not None:
         is_tls = failure.code == "etcd.tls"
@@ -597,7 +645,7 @@ def talos_unreachable(seen: TalosObservation, node: TalosReport) -> Iterator[Fou
             ),
             evidence={"error_code": failure.code},
             code="talos.tls" if is_tls else "talos.unreachable",
-            severity=Severity.CRITICAL if is_tls or not seen.answering else Severity.WARNING,
+            severity=Severity.CRITICAL if is_tls or not observation.answering else Severity.WARNING,
         )
 
 
@@ -611,9 +659,9 @@ def talos_unreachable(seen: TalosObservation, node: TalosReport) -> Iterator[Fou
         "The roles in the client certificate, compared with the role that each API call requires.",
     )
 )
-def talos_role(seen: TalosObservation) -> Iterator[Found]:
-    """Said once: what could not be looked at is listed at the end of the report."""
-    failures = (node.services.failure for node in seen.nodes)
+def talos_role(observation: TalosObservation) -> Iterator[Found]:
+    """Report an insufficient Talos role once for all nodes. The end of the report lists the skipped checks."""
+    failures = (node.services.failure for node in observation.nodes)
     denied = next((failure for failure in failures if failure is not None and failure.code == "etcd.denied"), None)
     if denied is not None:
         yield Found(
@@ -623,5 +671,5 @@ def talos_role(seen: TalosObservation) -> Iterator[Found]:
                 ShellCommand("talosctl config new --roles os:reader talosconfig"),
                 "Taking snapshots requires only os:etcd:backup.",
             ),
-            evidence={"roles": listing(seen.roles)},
+            evidence={"roles": listing(observation.roles)},
         )

@@ -1,11 +1,11 @@
-"""Rules on what runs etcd, and on what it says itself: the kubelet, the container runtime, its process, ports and log.
+"""Rules for the etcd process, its ports and its log, and for the kubelet and container runtime that run it.
 
-- On Talos etcd is a service of its own and needs no kubelet.
-- What etcd's log says is a table (domain/health/log_causes.py). What it said before its last start counts no more, as
-  for a recovery. But of one that was started several times and did not come to serve, the starts before count, too: the
-  look may fall between two of them.
-- A quiet log keeps a busy minute for days: what a cause's lines are worth is said by `LogCause.counting`, with the
-  clock of their node. Where members tell now that it is over, it is (`_over`).
+On Talos, etcd is a system service and does not depend on the kubelet.
+
+The recognized log messages are defined in domain/health/log_causes.py. Lines from before etcd's last start are ignored
+unless etcd is crash looping, because the log may then have been read before the current attempt failed. Old errors can
+remain at the end of a quiet log for days. They are filtered by age, using the node's clock, and are ignored if the
+members' current responses show that the problem is resolved.
 """
 
 from __future__ import annotations
@@ -41,95 +41,112 @@ from etcd_dr.hints import ShellCommand, hint
 
 _SEVERAL_ATTEMPTS = 2
 _NEVER_VOTES = "member.never_votes"
-"""It says more of a learner than the log: that one cannot be promoted."""
+"""This finding supersedes `log.learner`, because it also explains that the learner cannot be promoted."""
 LONGEST_LINE = 600
-"""Why a call of client-go failed stands behind its whole URL."""
+"""The maximum length of a log line in evidence.
+
+It is generous because client-go prints the full URL before the error.
+"""
 
 
 def found_in_log(cause: LogCause, lines: Sequence[str], next_step: str, *, summary: str = "") -> Found:
-    """Return the finding of a cause, with the last of its lines."""
+    """Return a match for a cause found in a log, with the last matching line as evidence."""
     evidence: dict[str, EvidenceValue] = {"line": one_line(lines[-1])[:LONGEST_LINE], "lines": len(lines)}
     return Found(summary or f"the etcd log shows that {cause.summary}", next_step, evidence=evidence, code=cause.name)
 
 
 @rule.host(*CAUSES)
-def causes(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    is_in_loop = node.attempts >= _SEVERAL_ATTEMPTS and not has_served(node.log_tail)
-    is_settled = bool(node.is_running) and not is_in_loop
-    log = node.log_tail if is_in_loop else since_last_start(node.log_tail)
-    member = seen.member_of(node)
-    over = _over(seen.alarms, member)
-    if member is not None and any(f.code == _NEVER_VOTES and f.member == member.label for f in seen.health):
-        over.add("log.learner")
-    commands = _commands(seen, node)
-    for cause, lines in _named(log, over, read_at=by_clock(node.clock, seen.taken_at), is_settled=is_settled):
+def causes(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    is_crash_looping = node.attempts >= _SEVERAL_ATTEMPTS and not has_served(node.log_tail)
+    is_stable = bool(node.is_running) and not is_crash_looping
+    log = node.log_tail if is_crash_looping else since_last_start(node.log_tail)
+    member = observation.member_of(node)
+    ignored = _over(observation.alarms, member)
+    if member is not None and any(
+        finding.code == _NEVER_VOTES and finding.member == member.label for finding in observation.health
+    ):
+        ignored.add("log.learner")
+    commands = _commands(observation, node)
+    for cause, lines in _named(log, ignored, read_at=by_clock(node.clock, observation.taken_at), is_settled=is_stable):
         yield found_in_log(cause, lines, fill_hint(cause.next_step, commands))
 
 
 def _named(
-    log: Sequence[str], over: Collection[str], *, read_at: datetime, is_settled: bool
+    log: Sequence[str], ignored: Collection[str], *, read_at: datetime, is_settled: bool
 ) -> Iterator[tuple[LogCause, Sequence[str]]]:
-    """Yield the causes that a log names, but for those that are over, with their lines."""
+    """Yield each cause found in the log together with its matching lines, except for the causes in `ignored`."""
     for cause in CAUSES:
-        counts = cause.name not in over and (cause.while_running or not is_settled)
-        if counts and (lines := cause.lines_of(log, read_at=read_at, runs=is_settled)):
+        applies = cause.name not in ignored and (cause.while_running or not is_settled)
+        if applies and (lines := cause.lines_of(log, read_at=read_at, runs=is_settled)):
             yield cause, lines
 
 
 def _over(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
-    """Return the causes that are over by what members answer now. `alarms` None: nobody listed them."""
-    over = set()
+    """Return the log causes that no longer apply according to the current alarms and member list.
+
+    `alarms` is None if the alarms could not be listed.
+    """
+    resolved = set()
     if alarms is not None and all(alarm.kind != "NOSPACE" for alarm in alarms):
-        over.add("log.quota")
+        resolved.add("log.quota")
     if member is not None and not member.is_learner:
-        over.add("log.learner")
-    return over
+        resolved.add("log.learner")
+    return resolved
 
 
-def _commands(seen: HostsObservation, node: NodeReport) -> dict[str, str]:
+def _commands(observation: HostsObservation, node: NodeReport) -> dict[str, str]:
     settings = node.etcd.settings if node.etcd is not None else {}
-    data = (node.data.directory if node.data else "") or (node.etcd.data_dir if node.etcd else "") or "/var/lib/etcd"
+    data_dir = (
+        (node.data.directory if node.data else "") or (node.etcd.data_dir if node.etcd else "") or "/var/lib/etcd"
+    )
     files = filter(None, map(settings.get, ("cert-file", "peer-cert-file")))
-    authority = settings.get("trusted-ca-file") or "/etc/kubernetes/pki/etcd/ca.crt"
-    shown = "\n".join(f"openssl x509 -noout -subject -dates -ext subjectAltName -in {file}" for file in files)
+    ca_file = settings.get("trusted-ca-file") or "/etc/kubernetes/pki/etcd/ca.crt"
+    certificate_commands = "\n".join(
+        f"openssl x509 -noout -subject -dates -ext subjectAltName -in {file}" for file in files
+    )
     commands = {
-        "flags": seen.show_settings(node),
-        "ls": f"ls -lan {data} {data}/member",
+        "flags": observation.show_settings(node),
+        "ls": f"ls -lan {data_dir} {data_dir}/member",
         "ports": "ss -ltnp\nip -brief address",
-        "df": f"df -h {data}\ndf -i {data}",
-        "make_room": platform_named(seen.platform).make_room_by_hand(),
-        "certs": shown or "ls -la /etc/kubernetes/pki/etcd",
-        "ca": f"openssl x509 -noout -fingerprint -sha256 -subject -in {authority}",
+        "df": f"df -h {data_dir}\ndf -i {data_dir}",
+        "make_room": platform_named(observation.platform).make_room_by_hand(),
+        "certs": certificate_commands or "ls -la /etc/kubernetes/pki/etcd",
+        "ca": f"openssl x509 -noout -fingerprint -sha256 -subject -in {ca_file}",
         "time": "timedatectl",
-        "iostat": f"iostat -x 1 5\ndf {data}",
+        "iostat": f"iostat -x 1 5\ndf {data_dir}",
         "memory": "free -m\ndmesg | grep -i oom | tail",
     }
     return {name: _on_node(node, lines) for name, lines in commands.items()}
 
 
 def _on_node(node: NodeReport, lines: str) -> str:
-    """Return one command for each line, which runs that line on the node."""
+    """Wrap each line of `lines` in a command that runs it on the node."""
     return "\n".join(map(node.command, lines.split("\n")))
 
 
 @rule.talos_node(*CAUSES)
-def talos_causes(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    """Only where etcd is in trouble. `etcd.removed` and, of listed members, `etcd.learner` tell more than the log."""
+def talos_causes(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+    """Report the causes found in the log of an unhealthy etcd service on Talos."""
     service = node.service("etcd")
     if service is None or service.is_healthy:
         return
     log: Sequence[str] = (node.etcd_log.value or "").splitlines()
-    is_settled = service.state == "Running" and len(service.crashes) < _SEVERAL_ATTEMPTS
-    log = since_last_start(log) if is_settled else log
-    member = next((m for m in seen.membership if seen.node_of(m) is node), None)
-    told = {"log.removed", *_over(seen.listed_alarms, member), *(["log.learner"] if member is not None else [])}
+    is_stable = service.state == "Running" and len(service.crashes) < _SEVERAL_ATTEMPTS
+    log = since_last_start(log) if is_stable else log
+    member = next((member for member in observation.membership if observation.node_of(member) is node), None)
+    # The `etcd.removed` and `etcd.learner` findings are more detailed than the corresponding log causes.
+    ignored = {"log.removed", *_over(observation.listed_alarms, member)}
+    if member is not None:
+        ignored.add("log.learner")
     commands = _talos_commands(node)
-    for cause, lines in _named(log, told, read_at=by_clock(node.clock.value, seen.taken_at), is_settled=is_settled):
+    for cause, lines in _named(
+        log, ignored, read_at=by_clock(node.clock.value, observation.taken_at), is_settled=is_stable
+    ):
         yield found_in_log(cause, lines, fill_hint(cause.on_talos or cause.next_step, commands))
 
 
 def _talos_commands(node: TalosReport) -> dict[str, str]:
-    words = {
+    arguments = {
         "flags": "get etcdspecs -o yaml",
         "ls": "ls -l /var/lib/etcd",
         "ports": "get addresses",
@@ -140,20 +157,20 @@ def _talos_commands(node: TalosReport) -> dict[str, str]:
         "memory": "memory",
         "reboot": "reboot",
     }
-    shown = f"openssl s_client -connect {host_and_port(node.host, 2379)} </dev/null"
-    return {name: talosctl(node.host, command) for name, command in words.items()} | {
-        "ca": f"{shown} | openssl x509 -noout -issuer -dates",
+    connect_command = f"openssl s_client -connect {host_and_port(node.host, 2379)} </dev/null"
+    return {name: talosctl(node.host, command) for name, command in arguments.items()} | {
+        "ca": f"{connect_command} | openssl x509 -noout -issuer -dates",
         "make_room": f"{talosctl(node.host, 'etcd defrag')}\n{talosctl(node.host, 'etcd alarm disarm')}",
     }
 
 
 @rule.host(NO_IMAGE)
-def image(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def image(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.is_running is not False:
         return
     log = [line for line in node.kubelet_log if "etcd" in line]
-    runs = node.kubelet is not None and node.kubelet.active == "active"
-    if lines := NO_IMAGE.lines_of(log, read_at=by_clock(node.clock, seen.taken_at), runs=runs):
+    is_kubelet_running = node.kubelet is not None and node.kubelet.active == "active"
+    if lines := NO_IMAGE.lines_of(log, read_at=by_clock(node.clock, observation.taken_at), runs=is_kubelet_running):
         images = _on_node(node, f"crictl images | grep etcd\ngrep image: {node.manifests_dir}/etcd.yaml")
         yield found_in_log(
             NO_IMAGE,
@@ -164,7 +181,7 @@ def image(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 _MANY_ATTEMPTS = 3
-_UP = ("active", "reloading")  # as systemd has it
+_UP = ("active", "reloading")  # The systemd states of a running unit.
 _REMOVED = next(cause for cause in CAUSES if cause.name == "log.removed")
 _LAST_WORDS = timedelta(minutes=10)
 
@@ -179,9 +196,9 @@ _LAST_WORDS = timedelta(minutes=10)
         "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
     )
 )
-def kubelet(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def kubelet(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     unit = node.kubelet
-    if unit is None or not seen.has_kubelet or (unit.exists and unit.active in _UP):
+    if unit is None or not observation.has_kubelet or (unit.exists and unit.active in _UP):
         return
     problem = (
         f"the kubelet is not running (state: {unit.active or 'unknown'})"
@@ -211,16 +228,16 @@ def kubelet(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The result of `crictl ps` with a timeout, and the systemd units of common container runtimes.",
     )
 )
-def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def runtime(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     units = [unit for unit in node.runtime_units if unit.exists]
-    down = [unit for unit in units if unit.active not in _UP]
+    inactive_units = [unit for unit in units if unit.active not in _UP]
     failure = node.containers.failure
-    if not seen.has_kubelet or (failure is None and (not down or len(down) < len(units))):
+    if not observation.has_kubelet or (failure is None and (not inactive_units or len(inactive_units) < len(units))):
         return
-    name = next((unit.name for unit in (*down, *units)), "containerd.service")
-    said = failure.message if failure is not None else f"{name} is in the {down[0].active} state"
+    name = next((unit.name for unit in (*inactive_units, *units)), "containerd.service")
+    reason = failure.message if failure is not None else f"{name} is in the {inactive_units[0].active} state"
     yield Found(
-        f"the container runtime is not responding: {said[:200]}",
+        f"the container runtime is not responding: {reason[:200]}",
         hint(
             "Existing containers keep running, but new containers cannot start. Check the runtime and the free disk "
             "space:",
@@ -252,33 +269,34 @@ def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if seen.has_kubelet:
         container = node.container("etcd")
-        is_meant_to_run = bool(node.etcd_manifests)
+        should_run = bool(node.etcd_manifests)
         is_restarting = container is not None and not container.is_running
-        look = "crictl ps -a --name etcd\ntail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
+        log_commands = "crictl ps -a --name etcd\ntail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
     else:
         unit = node.unit
-        is_meant_to_run = (unit is None or unit.exists) and not node.fences
+        should_run = (unit is None or unit.exists) and not node.fences
         is_restarting = unit is not None and unit.active in ("activating", "failed")
         name = unit.name if unit is not None else "etcd"
-        look = (
+        log_commands = (
             f"tail -n 50 {node.log_file}" if node.log_file else f"systemctl status {name}\njournalctl -u {name} -n 50"
         )
-    if node.is_running is None or not is_meant_to_run:
+    if node.is_running is None or not should_run:
         return
     attempts = node.attempts
-    last = end_of_last_start(node.log_tail) or _last_line(node.log_tail)
+    last_message = end_of_last_start(node.log_tail) or _last_line(node.log_tail)
     if node.is_running is False and attempts < _MANY_ATTEMPTS:
         yield Found(
-            "etcd is not running" + (f"; last log message: {last}" if last else ""),
-            hint("Check the etcd log for the cause:", ShellCommand(_on_node(node, look))),
+            "etcd is not running" + (f"; last log message: {last_message}" if last_message else ""),
+            hint("Check the etcd log for the cause:", ShellCommand(_on_node(node, log_commands))),
             evidence={"attempts": attempts or None},
             code="etcd.down",
             severity=Severity.WARNING if any(other.is_running for other in seen.nodes) else Severity.CRITICAL,
         )
     elif attempts >= _MANY_ATTEMPTS and (node.is_running is False or is_restarting):
         yield Found(
-            f"etcd keeps crashing (started {attempts + 1} times)" + (f"; last log message: {last}" if last else ""),
-            hint("Check the end of the etcd log for the cause:", ShellCommand(_on_node(node, look))),
+            f"etcd keeps crashing (started {attempts + 1} times)"
+            + (f"; last log message: {last_message}" if last_message else ""),
+            hint("Check the end of the etcd log for the cause:", ShellCommand(_on_node(node, log_commands))),
             evidence={"attempts": attempts},
             code="etcd.restarts",
         )
@@ -303,39 +321,41 @@ def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 def ports(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.listening is None or node.etcd is None:
         return
-    for word in ("client", "peer"):
-        meant = {place_of(url)[1] for url in node.etcd.urls(f"listen-{word}-urls")}
-        for port in sorted(port for port in meant if port is not None):
+    for kind in ("client", "peer"):
+        configured_ports = {place_of(url)[1] for url in node.etcd.urls(f"listen-{kind}-urls")}
+        for port in sorted(port for port in configured_ports if port is not None):
             if node.is_running and port not in node.listening:
                 yield Found(
-                    f"etcd is running but is not listening on its {word} port {port}",
+                    f"etcd is running but is not listening on its {kind} port {port}",
                     hint(
                         "etcd may still be starting or waiting for the other members, or the node may no longer "
                         "have the configured address. Check the port and the node's addresses:",
                         ShellCommand(node.command(f"ss -ltnp | grep :{port}")),
                         ShellCommand(node.command("ip -brief address")),
                     ),
-                    about=f"{word} {port}",
+                    about=f"{kind} {port}",
                     code="host.port_closed",
                 )
             elif node.is_running is False and port in node.listening:
                 holder = node.holders.get(port, "")
                 yield Found(
-                    f"etcd is not running, and its {word} port {port} is in use by {holder or 'another process'}",
+                    f"etcd is not running, and its {kind} port {port} is in use by {holder or 'another process'}",
                     hint(
                         "Stop the process that is using the port. It may be a leftover etcd process. To identify "
                         "it, run:",
                         ShellCommand(node.command(f"ss -ltnp | grep :{port}")),
                     ),
                     evidence={"holder": holder or None},
-                    about=f"{word} {port}",
+                    about=f"{kind} {port}",
                     code="host.port_taken",
                 )
 
 
 class _Stage(StrEnum):
-    """What Talos does before it starts etcd (services/etcd.go, PreFunc). Its log tells them apart,
-    the service does not."""
+    """The steps that Talos performs before it starts etcd (services/etcd.go, PreFunc).
+
+    The service state is Preparing during all steps, so only the Talos log distinguishes them.
+    """
 
     UNKNOWN = ""
     PULLS = "the etcd image is being pulled"
@@ -353,23 +373,23 @@ _STAGES = (
 )
 
 
-def _stage(seen: TalosObservation, node: TalosReport) -> tuple[_Stage, str]:
-    """Return how far a node has come that prepares etcd, and the line that says so.
+def _stage(observation: TalosObservation, node: TalosReport) -> tuple[_Stage, str]:
+    """Return the current preparation stage of the etcd service and the log line that shows it.
 
-    Where its beginning is not in the end of the log any more, the service knows when that was. The kubelet's image is
-    another one, which Talos pulls at the same time.
+    If the log tail no longer includes the start of the preparation, the time of the latest service event is used
+    instead. Lines about the kubelet image, which Talos pulls at the same time, are ignored.
     """
-    _, begins, rest = (node.machined_log.value or "").rpartition(_BEGINS)
+    _, start_marker, rest = (node.machined_log.value or "").rpartition(_BEGINS)
     log: Sequence[str] = rest.splitlines()
     service = node.service("etcd")
     since = service.newest.at if service is not None and service.newest is not None else None
-    if not begins and since is not None:  # the log may tell whole seconds only
-        log = lines_since(log, since - timedelta(seconds=1), read_at=by_clock(node.clock.value, seen.taken_at))
+    if not start_marker and since is not None:  # Allow a margin, because log timestamps may be truncated to the second.
+        log = lines_since(log, since - timedelta(seconds=1), read_at=by_clock(node.clock.value, observation.taken_at))
     for line in reversed(log):
-        stage = next((stage for stage, words in _STAGES if words in line and "/kubelet:" not in line), None)
+        stage = next((stage for stage, phrase in _STAGES if phrase in line and "/kubelet:" not in line), None)
         if stage is not None:
             return stage, one_line(line)
-    return (_Stage.PULLS if begins else _Stage.UNKNOWN), ""
+    return (_Stage.PULLS if start_marker else _Stage.UNKNOWN), ""
 
 
 @rule.talos(
@@ -381,11 +401,11 @@ def _stage(seen: TalosObservation, node: TalosReport) -> tuple[_Stage, str]:
         "The service state, the Talos log, and whether /var/lib/etcd is empty.",
     )
 )
-def not_bootstrapped(seen: TalosObservation) -> Iterator[Found]:
-    services = [(node, service) for node in seen.control_planes if (service := node.service("etcd")) is not None]
-    is_nowhere = all(service.state in RECOVERABLE_STATES for _, service in services)
-    stages = [_stage(seen, node)[0] for node, service in services if service.state == "Preparing"]
-    if not services or not is_nowhere or any(stage not in (_Stage.WAITS, _Stage.UNKNOWN) for stage in stages):
+def not_bootstrapped(observation: TalosObservation) -> Iterator[Found]:
+    services = [(node, service) for node in observation.control_planes if (service := node.service("etcd")) is not None]
+    is_down_everywhere = all(service.state in RECOVERABLE_STATES for _, service in services)
+    stages = [_stage(observation, node)[0] for node, service in services if service.state == "Preparing"]
+    if not services or not is_down_everywhere or any(stage not in (_Stage.WAITS, _Stage.UNKNOWN) for stage in stages):
         return
     if all(node.has_data is False for node, _ in services):
         yield Found(
@@ -443,9 +463,9 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
             evidence={"has_left_over_data": has_data},
             code="etcd.restore_failed",
         )
-    # The end of 30 minutes without a member to join, and of a bootstrap's own stop, are reported as what they are.
+    # Other rules cover a join that timed out after 30 minutes, and a service that was stopped by a bootstrap.
     elif not any(
-        words in message for words in ("snapshot", "failed to build initial etcd cluster", "context canceled")
+        phrase in message for phrase in ("snapshot", "failed to build initial etcd cluster", "context canceled")
     ):
         yield Found(
             f"etcd failed: {message}",
@@ -482,13 +502,13 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The health status of the etcd service.",
     ),
 )
-def unhealthy(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def unhealthy(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or service.is_healthy:
         return
     log = (node.etcd_log.value or "").splitlines()
     crashes = service.crashes
-    read_at = by_clock(node.clock.value, seen.taken_at)
+    read_at = by_clock(node.clock.value, observation.taken_at)
     if len(crashes) > 1 and (_REMOVED.lines_of(log, read_at=read_at) or _REMOVED.names(crashes[-1])):
         yield Found(
             "etcd exits immediately because this member was removed from the cluster",
@@ -512,17 +532,18 @@ def unhealthy(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         )
     elif service.state == "Running" and service.is_healthy is False:
         summary = f"etcd is running but unhealthy: {service.last_message or 'no reason given'}"
-        why = "The health check requires quorum, so check for unreachable nodes first"
+        explanation = "The health check requires quorum, so check for unreachable nodes first"
         is_learner = "not supported for learner" in service.last_message
         if is_learner:
             if node.status.value is not None and not node.status.value.is_learner:
-                return  # Talos looks every 20 s, and it was promoted since then
+                return  # The member was promoted after the last Talos health check, which runs every 20 seconds.
             summary = "this member is a learner and is reported as unhealthy until it is promoted"
-            why = "The health check is a read request that learners reject"
+            explanation = "The health check is a read request that learners reject"
         yield Found(
             summary,
             hint(
-                f"{why}. To view the etcd log, run:", ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "50"))
+                f"{explanation}. To view the etcd log, run:",
+                ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "50")),
             ),
             code="etcd.unhealthy",
             severity=Severity.INFO if is_learner else Severity.WARNING,
@@ -530,12 +551,15 @@ def unhealthy(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 def _last_error(log: Sequence[str], read_at: datetime) -> str:
-    """Return the error in etcd's last fatal or error line, in short; one from long before its end is another matter."""
-    ended_at = last_time(log, read_at=read_at)
-    log = lines_since(log, ended_at - _LAST_WORDS, read_at=read_at) if ended_at is not None else log
+    """Return the error from etcd's last fatal or error log line, or an empty string.
+
+    Errors from long before the end of the log are ignored, because they are unrelated to the crash.
+    """
+    last_logged_at = last_time(log, read_at=read_at)
+    log = lines_since(log, last_logged_at - _LAST_WORDS, read_at=read_at) if last_logged_at is not None else log
     lines = [line for line in log if '"level":"fatal"' in line or '"level":"error"' in line]
-    found = re.search(r'"error":"([^"]{1,200})"', lines[-1]) if lines else None
-    return one_line(found[1]) if found else ""
+    match = re.search(r'"error":"([^"]{1,200})"', lines[-1]) if lines else None
+    return one_line(match[1]) if match else ""
 
 
 @rule.talos_node(
@@ -573,7 +597,7 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     yield Found(
         f"etcd has not started: {message[0].lower()}{message[1:]}",
         next(
-            (step for words, step in hints.items() if words in message),
+            (step for phrase, step in hints.items() if phrase in message),
             hint("Check the container runtime:", ShellCommand(runtime)),
         ),
     )
@@ -597,14 +621,18 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The time that the service has spent in the Preparing state, and the Talos machined log.",
     ),
 )
-def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    """The history of the service begins anew with a bootstrap, so what it was before is not known."""
+def preparing_long(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+    """Report an etcd service that cannot pull its image or is stuck in the Preparing state.
+
+    A bootstrap resets the service's event history, so its earlier states are unknown.
+    """
     service = node.service("etcd")
-    (stage, line) = _stage(seen, node)
+    stage, line = _stage(observation, node)
     since = service.newest.at if service is not None and service.newest is not None else None
     if service is None or since is None or service.state != "Preparing" or stage is _Stage.WAITS:
         return
-    see_log = f"{talosctl(node.host, 'logs', 'machined')} | grep -F '[talos]' | tail"  # most lines are of API calls
+    # The filter removes API calls, which make up most of the machined log.
+    log_command = f"{talosctl(node.host, 'logs', 'machined')} | grep -F '[talos]' | tail"
     if stage is _Stage.CANNOT_PULL:
         yield Found(
             "etcd cannot start because its image cannot be pulled",
@@ -612,22 +640,22 @@ def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]
                 "Talos retries automatically. The node needs working DNS, a correct clock, and access to the "
                 "registry or to a mirror that has this exact image (machine.registries.mirrors). Check the Talos "
                 "log:",
-                ShellCommand(see_log),
+                ShellCommand(log_command),
             ),
             evidence={"line": line[-300:]},
             code="etcd.image",
         )
         return
-    minutes = (seen.taken_at - since).total_seconds() / 60
-    was_asked = any("Bootstrap requested" in event.message for event in service.events)
-    if minutes > 3 and (stage is not _Stage.UNKNOWN or was_asked):
+    minutes = (observation.taken_at - since).total_seconds() / 60
+    was_bootstrap_requested = any("Bootstrap requested" in event.message for event in service.events)
+    if minutes > 3 and (stage is not _Stage.UNKNOWN or was_bootstrap_requested):
         yield Found(
             f"the etcd service has been in the Preparing state for {minutes:.0f} minutes"
             + (f": {stage}" if stage else ""),
             hint(
                 "A wiped node pulls the etcd image again, which can take a long time with a slow registry. "
                 "Restoring a large snapshot also takes time. Check the progress in the Talos log:",
-                ShellCommand(see_log),
+                ShellCommand(log_command),
             ),
             evidence={"since": f"{since:%Y-%m-%dT%H:%M:%SZ}"},
             code="etcd.preparing_long",
@@ -645,15 +673,16 @@ def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]
         "The service state, the data directory, and the member list, including learners.",
     )
 )
-def not_joined(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or service.state not in ("Preparing", "Failed") or node.has_data:
         return
-    if service.state == "Preparing" and _stage(seen, node)[0] not in (_Stage.WAITS, _Stage.UNKNOWN):
+    if service.state == "Preparing" and _stage(observation, node)[0] not in (_Stage.WAITS, _Stage.UNKNOWN):
         return
-    if not any(other.state == "Running" for n in seen.control_planes if (other := n.service("etcd")) is not None):
+    etcd_services = (other.service("etcd") for other in observation.control_planes)
+    if not any(other is not None and other.state == "Running" for other in etcd_services):
         return
-    learner = next((m for m in seen.membership if m.is_learner), None)
+    learner = next((member for member in observation.membership if member.is_learner), None)
     yield Found(
         f"etcd has not joined the cluster: {(service.newest.message if service.newest else '') or service.state}",
         hint(
@@ -673,5 +702,5 @@ def not_joined(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 def _last_line(log: Iterable[str]) -> str:
-    """Return the last line that says anything, cut to what fits into a sentence."""
+    """Return the last non-blank log line, truncated for use in a summary."""
     return next((one_line(line)[:200] for line in reversed(tuple(log)) if line.strip()), "")

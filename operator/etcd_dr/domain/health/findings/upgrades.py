@@ -1,12 +1,13 @@
-"""Rules on one upgrade that is planned: whether now is the time, and what the coming release does not take.
+"""Rules that check whether the cluster is ready for a planned upgrade.
 
-What lies in members' files is judged by member_files.py. `IN_ORDER` has the rules of both, in the order in which what
-they find has to be put right: an upgrade check tells it in that order.
+The upgrade rules for the members' data files are in member_files.py. `ORDERED_RULES` lists the rules from both modules
+in the order in which their findings must be fixed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 
 from etcd_dr.domain.cluster import EtcdVersion
@@ -20,6 +21,8 @@ from etcd_dr.domain.nodes.releases import GoneSetting, Minor, gone_settings, min
 from etcd_dr.domain.text import count, duration
 from etcd_dr.hints import ShellCommand, hint
 
+_FRESH = timedelta(days=1)
+
 
 @upgrade_rule(
     Code(
@@ -32,9 +35,9 @@ from etcd_dr.hints import ShellCommand, hint
 )
 def steps(seen: UpgradeSurvey) -> Iterator[Found]:
     databases = [member.records.database for member in seen.members if member.records is not None]
-    stored = [minor_of(each.versions.storage) for each in databases if each is not None]
-    if seen.coming.minor in stored:
-        return  # no release between would start on such a database (upgrade.storage_version)
+    storage_versions = [minor_of(database.versions.storage) for database in databases if database is not None]
+    if seen.coming.minor in storage_versions:
+        return  # No intermediate release could start on this database (see `upgrade.storage_version`).
     if len(seen.minors) > 1:
         first = minor_text(seen.minors[0])
         yield Found(
@@ -57,8 +60,8 @@ def steps(seen: UpgradeSurvey) -> Iterator[Found]:
         "The members' versions.",
     )
 )
-def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
-    running = {member.label: member.running for member in seen.members if member.running is not None}
+def under_way(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    running = {member.label: member.running for member in upgrade.members if member.running is not None}
     if len({version.minor_line for version in running.values()}) > 1:
         yield Found(
             "an upgrade is already in progress: "
@@ -81,36 +84,34 @@ def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
         "A health check of all members.",
     )
 )
-def cluster_unwell(seen: UpgradeSurvey) -> Iterator[Found]:
-    if seen.cluster is None:
+def cluster_unwell(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    if upgrade.cluster is None:
         return
-    quorum = seen.cluster.quorum
-    view = seen.cluster.view
-    alarms = {alarm.kind for each in view.answering for alarm in each.alarms.value or ()}
-    silent = [row.label for row in view.listed if row.seen is None and row.member.id not in seen.removed_ids]
+    quorum = upgrade.cluster.quorum
+    view = upgrade.cluster.view
+    alarms = {alarm.kind for endpoint in view.answering for alarm in endpoint.alarms.value or ()}
+    unreachable = [row.label for row in view.listed if row.seen is None and row.member.id not in upgrade.removed_ids]
     proxies = [endpoint.endpoint for endpoint in view.answering if endpoint.is_proxy]
-    problems = [
-        *(
-            [
-                (
-                    f"quorum is {'lost' if quorum.verdict is QuorumVerdict.LOST_MAY_RETURN else 'not confirmed'} "
-                    f"({quorum.reason})"
-                )
-            ]
-            if not quorum.verdict.is_held
-            else []
-        ),
-        *([f"no response from {listing(silent)}"] if silent else []),
-        *([f"the gRPC proxy {listing(proxies)} hides the members"] if proxies else []),
-        *([f"active alarms: {listing(sorted(alarms))}"] if alarms else []),
-    ]
+
+    problems = []
+    if not quorum.verdict.is_held:
+        state = "lost" if quorum.verdict is QuorumVerdict.LOST_MAY_RETURN else "not confirmed"
+        problems.append(f"quorum is {state} ({quorum.reason})")
+    if unreachable:
+        problems.append(f"no response from {listing(unreachable)}")
+    if proxies:
+        problems.append(f"the gRPC proxy {listing(proxies)} hides the members")
+    if alarms:
+        problems.append(f"active alarms: {listing(sorted(alarms))}")
+
     if problems:
         yield Found(
             f"the cluster is not healthy enough for a rolling upgrade: {'; '.join(problems)}",
             hint("Fix these problems before you upgrade. For details, run:", ShellCommand("etcd-dr health")),
             evidence={"voters": quorum.voters, "tolerance": quorum.tolerance},
         )
-    elif quorum.voters is not None and quorum.tolerance == 0 and not seen.removed_ids:  # or those count as voters
+    # Removed members that remain in a database are counted as voters, which would make the tolerance too low.
+    elif quorum.voters is not None and quorum.tolerance == 0 and not upgrade.removed_ids:
         yield Found(
             f"the cluster has {count(quorum.voters, 'voting member')} and loses quorum while a member restarts for "
             "the upgrade",
@@ -125,34 +126,50 @@ def cluster_unwell(seen: UpgradeSurvey) -> Iterator[Found]:
 
 
 _ASKED_FOR = {(3, 6): EtcdVersion(3, 5, 32), (3, 7): EtcdVersion(3, 6, 11)}
-"""What etcd's upgrade guides ask for before a minor (etcd-io/website, content/en/docs, upgrade_3_6 and upgrade_3_7)."""
+"""The minimum release that etcd's upgrade guides require before an upgrade to each minor version.
+
+Source: etcd-io/website, content/en/docs, upgrade_3_6 and upgrade_3_7.
+"""
 _REPAIRED = {(3, 6): EtcdVersion(3, 5, 26)}
-"""The first release that repairs by itself what is known to stop this upgrade, where the guide asks for a newer one.
-What 3.5.32 adds is an `etcdutl check v2store` that reads the log as well."""
-_KNOWN_BAD: Sequence[tuple[Minor, int, Severity, str]] = (
-    (
-        (3, 5),
-        3,
-        Severity.CRITICAL,
-        "etcd {version} can silently lose writes if a member is killed under load (etcd#13766)",
+"""The first release that automatically repairs the known upgrade blockers, if it is older than the required release.
+
+etcd 3.5.32 only adds an `etcdutl check v2store` that also reads the WAL.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class _TargetReleaseBug:
+    """A bug that affects all patch releases of `minor` before `fixed_in_patch`."""
+
+    minor: Minor
+    fixed_in_patch: int
+    severity: Severity
+    summary: str
+
+
+_KNOWN_BAD = (
+    _TargetReleaseBug(
+        minor=(3, 5),
+        fixed_in_patch=3,
+        severity=Severity.CRITICAL,
+        summary="etcd {version} can silently lose writes if a member is killed under load (etcd#13766)",
     ),
-    (
-        (3, 6),
-        5,
-        Severity.WARNING,
-        (
+    _TargetReleaseBug(
+        minor=(3, 6),
+        fixed_in_patch=5,
+        severity=Severity.WARNING,
+        summary=(
             "etcd {version} can crash at startup after members are replaced (etcd#20340), and does not "
             "update the storage version of a cluster that was created with 3.4 (etcd#20495)"
         ),
     ),
-    (
-        (3, 6),
-        9,
-        Severity.INFO,
-        "etcd {version} can use more than twice as much memory as 3.5 in a large cluster (etcd#21355)",
+    _TargetReleaseBug(
+        minor=(3, 6),
+        fixed_in_patch=9,
+        severity=Severity.INFO,
+        summary="etcd {version} can use more than twice as much memory as 3.5 in a large cluster (etcd#21355)",
     ),
 )
-"""Of a minor, the first patch without the fault."""
 
 
 @upgrade_rule(
@@ -165,59 +182,67 @@ _KNOWN_BAD: Sequence[tuple[Minor, int, Severity, str]] = (
         "The members' versions and the target version.",
     )
 )
-def patch(seen: UpgradeSurvey) -> Iterator[Found]:
-    asked_for = _ASKED_FOR.get(seen.minors[0]) if seen.minors else None
-    if asked_for is not None and seen.knows_patch and seen.running < asked_for:
-        yield _older_than_asked(seen, asked_for, _REPAIRED.get(seen.minors[0], asked_for))
-    for minor, first_good, severity, summary in _KNOWN_BAD:
-        if seen.coming.minor == minor and seen.coming.is_before(first_good):
+def patch(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    required = _ASKED_FOR.get(upgrade.minors[0]) if upgrade.minors else None
+    if required is not None and upgrade.knows_patch and upgrade.running < required:
+        yield _older_than_asked(upgrade, required, _REPAIRED.get(upgrade.minors[0], required))
+    for bug in _KNOWN_BAD:
+        if upgrade.coming.minor == bug.minor and upgrade.coming.is_before(bug.fixed_in_patch):
+            fixed_release = f"{minor_text(bug.minor)}.{bug.fixed_in_patch}"
             yield Found(
-                summary.format(version=seen.coming),
+                bug.summary.format(version=upgrade.coming),
                 hint(
-                    f"Upgrade to {minor_text(minor)}.{first_good} or later instead.",
-                    seen.commands.choose_release(f"{minor_text(minor)}.{first_good}"),
+                    f"Upgrade to {fixed_release} or later instead.",
+                    upgrade.commands.choose_release(fixed_release),
                     "Download etcd releases from https://github.com/etcd-io/etcd/releases"
-                    if seen.commands.takes_any_etcd
+                    if upgrade.commands.takes_any_etcd
                     else "",
                 ),
-                evidence={"coming": seen.coming.said},
-                severity=severity,
-                about=f"coming {first_good}",
+                evidence={"coming": upgrade.coming.said},
+                severity=bug.severity,
+                about=f"coming {bug.fixed_in_patch}",
             )
 
 
-def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: EtcdVersion) -> Found:
-    """Where a distribution has no release with what the guide asks for, the one with the repairs is the way."""
-    line = minor_text(asked_for.minor_line)
-    commands = seen.commands
-    is_to_be_had = commands.takes_any_etcd or that_bring(asked_for, commands.distribution)
-    wanted = asked_for if is_to_be_had else repaired
-    what = (
-        f"the members run etcd {seen.running}, but etcd's upgrade guide requires {asked_for} or a later {line} "
-        f"release before an upgrade to {minor_text(seen.minors[0])}"
+def _older_than_asked(upgrade: UpgradeSurvey, required: EtcdVersion, first_fixed: EtcdVersion) -> Found:
+    """Describe a running release that is older than etcd's upgrade guide requires.
+
+    If the Kubernetes distribution does not ship the required release, the hint recommends `first_fixed` instead.
+    """
+    minor = minor_text(required.minor_line)
+    commands = upgrade.commands
+    is_available = commands.takes_any_etcd or that_bring(required, commands.distribution)
+    recommended = required if is_available else first_fixed
+    summary = (
+        f"the members run etcd {upgrade.running}, but etcd's upgrade guide requires {required} or a later {minor} "
+        f"release before an upgrade to {minor_text(upgrade.minors[0])}"
     )
-    evidence = {"running": str(seen.running), "least": str(asked_for)}
-    if seen.running >= repaired:
+    evidence = {"running": str(upgrade.running), "least": str(required)}
+    if upgrade.running >= first_fixed:
         return Found(
-            f"{what}; only v2 API data is affected, because the members already have the database fixes from etcd "
-            f"{repaired}",
+            f"{summary}; only v2 API data is affected, because the members already have the database fixes from etcd "
+            f"{first_fixed}",
             hint(
                 "No action is needed if etcd-dr checked the WAL and raft snapshot of every member. Otherwise, run "
-                f"this command on each node with etcdutl {asked_for} or later:",
+                f"this command on each node with etcdutl {required} or later:",
                 ShellCommand("etcdutl check v2store --data-dir DIR"),
             ),
             evidence=evidence,
             severity=Severity.INFO,
             about="present",
         )
+
+    if upgrade.coming.brought_by:
+        summary += f"; {upgrade.coming.brought_by} skips that release"
+    if recommended != required:
+        summary += f"; the required fixes are in {first_fixed}"
     return Found(
-        f"{what}{f'; {seen.coming.brought_by} skips that release' if seen.coming.brought_by else ''}"
-        + (f"; the required fixes are in {repaired}" if wanted != asked_for else ""),
+        summary,
         hint(
             "Restart every member with the newer patch release, one member at a time.",
-            commands.run_release(f"{wanted} or a later {line} release"),
+            commands.run_release(f"{recommended} or a later {minor} release"),
             "Then check again:",
-            ShellCommand(f"etcd-dr upgrade check --to {seen.asked}"),
+            ShellCommand(f"etcd-dr upgrade check --to {upgrade.asked}"),
         ),
         evidence=evidence,
         about="present",
@@ -235,31 +260,33 @@ def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: Etc
     )
 )
 def settings(seen: UpgradeSurvey) -> Iterator[Found]:
-    on: dict[GoneSetting, list[str]] = {}
+    members_by_setting: dict[GoneSetting, list[str]] = {}
     for member in seen.members:
-        for gone in gone_settings(member.settings, seen.minors) if member.settings is not None else ():
-            if gone.name not in seen.coming.renames:
-                on.setdefault(gone, []).append(member.label)
-    for gone, members in on.items():
+        if member.settings is None:
+            continue
+        for setting in gone_settings(member.settings, seen.minors):
+            if setting.name not in seen.coming.renames:
+                members_by_setting.setdefault(setting, []).append(member.label)
+    for setting, members in members_by_setting.items():
         yield Found(
-            f"etcd {seen.coming} does not support {gone.said} and will fail to start"
-            if gone.ends_etcd
-            else f"etcd {seen.coming} does not support {gone.said} and will silently ignore it",
-            f"{_instead_of(gone, running=seen.running)}. The setting is in {seen.commands.settings}.",
-            evidence={"members": listing(members), "written_as": gone.written.value},
-            about=gone.name,
-            severity=Severity.CRITICAL if gone.ends_etcd else Severity.WARNING,
+            f"etcd {seen.coming} does not support {setting.said} and will fail to start"
+            if setting.ends_etcd
+            else f"etcd {seen.coming} does not support {setting.said} and will silently ignore it",
+            f"{_instead_of(setting, running=seen.running)}. The setting is in {seen.commands.settings}.",
+            evidence={"members": listing(members), "written_as": setting.written.value},
+            about=setting.name,
+            severity=Severity.CRITICAL if setting.ends_etcd else Severity.WARNING,
         )
 
 
-def _instead_of(gone: GoneSetting, *, running: EtcdVersion) -> str:
-    if not gone.replacement:
+def _instead_of(setting: GoneSetting, *, running: EtcdVersion) -> str:
+    if not setting.replacement:
         return "There is no replacement, so remove the setting before the upgrade"
     if running.minor_line < (3, 6):
-        return f"Replace the setting with {gone.replacement} at the same time as you install the new release"
-    said = f"Replace the setting with {gone.replacement} before the upgrade. The current release accepts both"
-    is_gate = gone.instead.startswith("feature-gates=")
-    return f"{said}. List all feature gates in a single setting, separated by commas" if is_gate else said
+        return f"Replace the setting with {setting.replacement} at the same time as you install the new release"
+    advice = f"Replace the setting with {setting.replacement} before the upgrade. The current release accepts both"
+    is_gate = setting.instead.startswith("feature-gates=")
+    return f"{advice}. List all feature gates in a single setting, separated by commas" if is_gate else advice
 
 
 @upgrade_rule(
@@ -271,26 +298,31 @@ def _instead_of(gone: GoneSetting, *, running: EtcdVersion) -> str:
         "The verified, pinned snapshots in the store that match the current minor version and members.",
     )
 )
-def no_way_back(seen: UpgradeSurvey) -> Iterator[Found]:
-    """A snapshot that is taken by the new minor does not lead back to the old one."""
-    line = minor_text(seen.running.minor_line)
-    kept_for = seen.cluster.now - seen.kept.taken_at if seen.cluster is not None and seen.kept is not None else None
-    if seen.minors and seen.has_store and (kept_for is None or kept_for > _FRESH):
+def no_way_back(upgrade: UpgradeSurvey) -> Iterator[Found]:
+    """Report a missing or outdated rollback snapshot.
+
+    A snapshot taken after the upgrade cannot be used to roll back.
+    """
+    minor = minor_text(upgrade.running.minor_line)
+    snapshot_age = (
+        upgrade.cluster.now - upgrade.kept.taken_at
+        if upgrade.cluster is not None and upgrade.kept is not None
+        else None
+    )
+    if upgrade.minors and upgrade.has_store and (snapshot_age is None or snapshot_age > _FRESH):
         yield Found(
             (
-                f"no snapshot of etcd {line} is pinned for a rollback"
-                if kept_for is None
-                else f"the pinned rollback snapshot for etcd {line} is {duration(kept_for)} old"
+                f"no snapshot of etcd {minor} is pinned for a rollback"
+                if snapshot_age is None
+                else f"the pinned rollback snapshot for etcd {minor} is {duration(snapshot_age)} old"
             )
             + "; if the new release fails to start, a snapshot is the only rollback path",
             hint(
                 "After you fix the findings above, take, verify and pin a snapshot:",
-                ShellCommand(f"etcd-dr upgrade check --to {seen.asked} --keep"),
+                ShellCommand(f"etcd-dr upgrade check --to {upgrade.asked} --keep"),
             ),
         )
 
-
-_FRESH = timedelta(days=1)
 
 IN_ORDER: Sequence[Rule] = (
     member_files.downgrade_open_before,
