@@ -1,1 +1,1 @@
-"""The continuous log of changes between snapshots: its pieces, what they cover, and how long they are kept."""
+"""The change log, which records the writes between snapshots for point-in-time recovery."""

@@ -1,30 +1,26 @@
-"""The log of changes between snapshots: what a segment is, what all of them cover, and how any moment is built.
+"""The structure of the change log, and the lookup of restore points in it.
 
-    <prefix>/v1/<cluster>/changes/<stretch>/<first>-<last>-<since>-<until>
+    <prefix>/v1/<cluster>/changes/<recording>/<first>-<last>-<since>-<until>
 
-**A segment** is one line of JSON, signed as every record is, and behind it the payload, compressed and encrypted like a
-snapshot: `tail -n +2 SEGMENT | age -d | zstd -d`.
-- A stretch is one unbroken recording. It is named after the snapshot that it begins behind, so two replicas that begin
-  at once write into the same one, and both are right.
-- The name says which revisions a segment has and between which moments they came: a listing alone tells what is
-  covered, and a week of names (some 1,100) is looked through in milliseconds. Revisions have no holes, so a missing
-  segment is always seen.
-- A segment of no revisions (`last` is `first` - 1) says that nothing was written until then.
-- Names that come back from a store are hostile: `parse` accepts exactly what `str` makes.
+A recording is named after the snapshot that it starts from, so two replicas that start at the same time can safely
+write to the same recording. It consists of segments. Each segment is a signed JSON line followed by a payload that is
+compressed and encrypted like a snapshot (`tail -n +2 SEGMENT | age -d | zstd -d`).
 
-**A span** is an unbroken run of revisions in one stretch.
-- Where two replicas recorded the same, or neighbours have grown together, segments overlap: the one that reaches
-  furthest is taken.
-- Where a later recording begins at a time of which an earlier one already tells, a clock was ahead, and was set right
-  then: what the earlier one says of times after that is not believed. Its revisions are.
-- A snapshot that was compared with the log and found other records in it (`Manifest.changes`) makes a gap: nothing
-  between the snapshot before it and this one is used.
+A segment's name contains its revision and time ranges, so a listing (about 1,100 names per week) is enough to compute
+the coverage. Revisions are consecutive, so a missing segment is always detected. An empty segment, where `last` is
+`first` - 1, records that the cluster was idle.
 
-**A moment** needs a usable snapshot of the same history, and every revision from there on.
-- The newest such snapshot is taken: the fewest changes have to be read. For a time it must be sure that all that the
-  snapshot has was written by then: a snapshot is called after the second in which it was begun, and may have what came
-  in the next ones.
-- What cannot be built is no neighbour: whoever asks for a moment is told what there is instead.
+A span is a run of consecutive revisions within one recording:
+
+- Segments overlap if two replicas recorded the same changes or if segments were merged. The span uses the segment that
+  extends furthest.
+- If a recording starts at a time that an earlier recording already covers, the earlier clock was ahead. Its timestamps
+  after that time are ignored, but its revisions remain usable.
+- If a snapshot does not match the log (`Manifest.changes`), the changes since the previous snapshot are never used.
+
+A restore point needs a base snapshot from the same history and every revision after it. The newest possible base is
+used, to minimize the changes to replay. A snapshot can contain writes made after its start time, so it is a valid base
+for a point in time only if all of its data was written by then.
 """
 
 from __future__ import annotations
@@ -52,19 +48,20 @@ from etcd_dr.domain.text import IN_STEP, is_ahead, long_duration
 HIGHEST_REVISION = (1 << 63) - 1
 MAX_HEADER_BYTES = 64 << 10
 MAX_PAYLOAD_BYTES = 256 << 20
-"""Nothing larger is read into memory, whatever a first line claims. Recorders close a segment long before, at some MiB;
-only a single revision can be larger: a deletion of a million keys has some hundred bytes for each."""
+"""The largest payload that is read into memory, regardless of the size in the header.
+
+Segments normally have a few MiB. Only a single revision, such as the deletion of a million keys, can be much larger.
+"""
 _NAME = re.compile(r"(\d{19})-(\d{19})-(\d{8}T\d{6}Z)-(\d{8}T\d{6}Z)", re.ASCII)
 STILL_RECORDED = timedelta(minutes=3)
-"""A log whose end is older has stopped, or cannot be stored."""
+"""If the log ends longer ago than this, recording has stopped or the segments cannot be stored."""
 _NEVER = datetime.max.replace(tzinfo=UTC)
 _ROUNDED = timedelta(seconds=1)
-"""Names have whole seconds."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class SegmentName:
-    """Which revisions a segment has, both included, and between which moments they came. Sorts by revision."""
+    """The inclusive revision range and the time range of a segment. Names sort by revision."""
 
     first: int
     last: int
@@ -76,7 +73,7 @@ class SegmentName:
 
     @classmethod
     def parse(cls, text: str) -> SegmentName:
-        """Return the name that `text` spells. Raises ValueError for anything that `str` would not make."""
+        """Parse an untrusted segment name. Raises ValueError unless it is in canonical form."""
         match = _NAME.fullmatch(text)
         if match is None:
             raise ValueError(f"invalid segment name: {text[:80]!r}")
@@ -87,31 +84,30 @@ class SegmentName:
 
     @property
     def count(self) -> int:
-        """How many revisions it has."""
+        """The number of revisions in the segment."""
         return self.last - self.first + 1
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Segment:
-    """A segment as the store lists it."""
+    """A change log segment as it appears in the store's listing."""
 
     stretch: SnapshotId
     name: SegmentName
     size_bytes: int
 
     def key(self, layout: ClusterLayout) -> str:
-        """Return where it lies in the store."""
         return f"{layout.stretch(self.stretch)}{self.name}"
 
 
 class PreviousSegment(StoredRecord):
-    """The segment before, as it was stored. It may have grown together with others since (`SegmentRecord`)."""
+    """A reference to the preceding segment, which may since have been merged with other segments."""
 
     name: str
     digest: str
     """The hexadecimal SHA-256 of the signed content of that segment's first line."""
     ours: tuple[str, ...] = Field(default=(), exclude=True)
-    """Names of segments that this process has stored in the stretch, oldest first; not stored."""
+    """The names of the segments that this process wrote to the recording, oldest first. This field is not stored."""
 
 
 class SegmentRecord(StoredRecord):
@@ -154,7 +150,7 @@ class SegmentRecord(StoredRecord):
 
     @property
     def name(self) -> SegmentName:
-        """What an object with this record is called. Raises ValueError where the record says what cannot be."""
+        """The object name that matches this header. Raises ValueError if the revision or time range is invalid."""
         name = SegmentName(
             self.first_revision,
             self.last_revision,
@@ -166,11 +162,10 @@ class SegmentRecord(StoredRecord):
 
 @dataclass(frozen=True)
 class Span:
-    """Revisions without a hole, by the fewest segments that have them all, in order.
+    """A run of consecutive revisions, represented by the fewest segments that contain all of them.
 
-    What is refuted cuts it: `behind` is the lowest revision that a snapshot may have to be built on here, and nothing
-    above `up_to` is used. `quiet` are the times in which nothing was written behind a revision, as segments without
-    revisions tell.
+    If a snapshot invalidated part of the log, only the revisions above `after` and at most `up_to` are usable.
+    `idle_periods` maps a revision to the period after it in which nothing was written.
     """
 
     stretch: SnapshotId
@@ -179,7 +174,7 @@ class Span:
     up_to: int = HIGHEST_REVISION
     quiet: Mapping[int, tuple[datetime, datetime]] = field(default_factory=dict, compare=False, repr=False)
     set_right_at: datetime = _NEVER
-    """When the clock was set right that was ahead as this was recorded."""
+    """The time at which the recorder's clock was corrected, if it was ahead while this span was recorded."""
 
     @cached_property
     def first(self) -> int:
@@ -191,12 +186,12 @@ class Span:
 
     @cached_property
     def since(self) -> datetime:
-        """The first moment that it knows: the one before its first change came."""
+        """The start of the span's time range, which precedes its first change."""
         return self.came_by(self.first - 1)
 
     @cached_property
     def until(self) -> datetime:
-        """By when all that it has had come; nothing else was written until then."""
+        """The time up to which the span contains every write."""
         if self.last == self.segments[-1].name.last:
             return min(self.segments[-1].name.until, self.set_right_at)
         return min(self.segments[bisect_left(self._lasts, self.last + 1)].name.since, self.set_right_at)
@@ -206,64 +201,75 @@ class Span:
         return [segment.name.last for segment in self.segments]
 
     def came_by(self, revision: int) -> datetime:
-        """Return a moment by which a revision of this span, or the one before it, had come; as early as names tell."""
+        """Return an upper bound on the time at which a revision was received, based on the segment names.
+
+        The revision must be in the span or immediately precede it.
+        """
         if revision < self.segments[0].name.first:
             since = self.segments[0].name.since
             return min(since, self.quiet.get(revision, (since,))[0])
         return self.segments[bisect_left(self._lasts, revision)].name.until
 
     def had_by(self, snapshot: Snapshot) -> datetime:
-        """Return a moment by which all that a snapshot of this span has was written: the end of its segment, which may
-        have grown to minutes, or that of the snapshot itself."""
+        """Return a time by which all data in a base snapshot had been written.
+
+        A merged segment can cover minutes, so the snapshot's finish time may be a tighter bound than the end of the
+        segment.
+        """
         return max(min(self.came_by(revision_of(snapshot)), snapshot.summary.finished_at), self.since)
 
     def unsure_at(self, moment: datetime) -> tuple[datetime, datetime] | None:
-        """Return the time around a moment in which nobody recorded or a clock was wrong, though no
-        revision is missing; None: there is none."""
+        """Return the period around `timestamp` in which changes have no reliable times, or None if there is none.
+
+        No revision is missing in such a period, but recording was interrupted or the clock was wrong.
+        """
         if self.set_right_at is not _NEVER:
-            known = max((each.name.until for each in self.segments if self.is_dated(each)), default=self.since)
-            if known + _ROUNDED < moment:
-                return known, self.set_right_at
+            reliable_until = max(
+                (segment.name.until for segment in self.segments if self.is_dated(segment)), default=self.since
+            )
+            if reliable_until + _ROUNDED < moment:
+                return reliable_until, self.set_right_at
         for before, after in pairwise(self.segments):
             if before.name.until < moment < after.name.since:
                 quiet_until = self.quiet.get(before.name.last, (moment, before.name.until))[1]
-                known = max(before.name.until, quiet_until)
-                return (known, after.name.since) if known + _ROUNDED < moment else None
+                reliable_until = max(before.name.until, quiet_until)
+                return (reliable_until, after.name.since) if reliable_until + _ROUNDED < moment else None
         return None
 
     def is_dated(self, segment: Segment) -> bool:
-        """Whether the times of a segment can be believed."""
         return segment.name.until <= self.set_right_at
 
     def bases(self, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
-        """Return the snapshots that the changes of this span can be put behind, the lowest revision first."""
-        own = next((each for each in snapshots if each.id == self.stretch), None)
-        found = [each for each in snapshots if self._has_base(each, own)]
-        return sorted(found, key=lambda each: (revision_of(each), each.order))
+        """Return the snapshots that this span's changes can be replayed onto, sorted by revision."""
+        origin = next((snapshot for snapshot in snapshots if snapshot.id == self.stretch), None)
+        bases = [snapshot for snapshot in snapshots if self._has_base(snapshot, origin)]
+        return sorted(bases, key=lambda snapshot: (revision_of(snapshot), snapshot.order))
 
-    def _has_base(self, snapshot: Snapshot, own: Snapshot | None) -> bool:
-        """Whether a snapshot is of this history, and the changes behind it are here. `own`: the one
-        that the stretch began behind."""
+    def _has_base(self, snapshot: Snapshot, origin: Snapshot | None) -> bool:
+        """Return whether the snapshot belongs to this span's history and revision range.
+
+        `origin` is the snapshot that the recording started from, if it still exists.
+        """
         if not self.first - 1 <= revision_of(snapshot) <= self.last or not is_usable_base(snapshot):
             return False
-        if snapshot is own:
+        if snapshot is origin:
             return True
-        compared = snapshot.summary.changes
-        if compared is not None and compared.stretch == str(self.stretch):
-            # Where it refutes what leads to it, the span begins at its revision; a restored cluster's has nothing to do with it.
-            return compared.agrees or own is None or is_one_history(own, snapshot)
-        began = self.segments[0].name.since
-        ended = self.segments[-1].name.until
+        comparison = snapshot.summary.changes
+        if comparison is not None and comparison.stretch == str(self.stretch):
+            # After a mismatch, the span restarts at this snapshot, unless the snapshot is from a restored cluster.
+            return comparison.agrees or origin is None or is_one_history(origin, snapshot)
+        started_at = self.segments[0].name.since
+        ended_at = self.segments[-1].name.until
         return (
             snapshot.summary.source_kind != "import"
-            and began <= snapshot.taken_at <= ended
-            and (own is None or is_one_history(own, snapshot))
+            and started_at <= snapshot.taken_at <= ended_at
+            and (origin is None or is_one_history(origin, snapshot))
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Covered:
-    """A time of which every moment can be built, and the revisions that were written in it."""
+    """A period for which point-in-time recovery is available, and the revisions written during it."""
 
     since: datetime
     until: datetime
@@ -271,8 +277,10 @@ class Covered:
     last_revision: int
 
     def words(self, *, now: datetime) -> str:
-        """Return it for people: `every moment from 12 Dec 03:00 UTC until 8 s ago`. The beginning of a long time is
-        rounded up to the minute."""
+        """Describe the window, such as "any point in time from 12 Dec 03:00 UTC until 8 s ago".
+
+        The start of a long window is rounded up to the minute.
+        """
         ago = max(now - self.until, timedelta(0))
         until = f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{long_duration(ago)} ago"
         if is_ahead(self.until, now=now):
@@ -281,39 +289,42 @@ class Covered:
             )
         elif ago >= timedelta(days=1):
             until = f"{self.until.astimezone(UTC):%-d %b %H:%M:%S} UTC"
-        begin = f"{self.since.astimezone(UTC):%-d %b %H:%M:%S}"
+        start = f"{self.since.astimezone(UTC):%-d %b %H:%M:%S}"
         if self.until - self.since > timedelta(hours=1):
-            begin = f"{self.since.astimezone(UTC) + timedelta(seconds=59):%-d %b %H:%M}"
-        return f"any point in time from {begin} UTC until {until}"
+            start = f"{self.since.astimezone(UTC) + timedelta(seconds=59):%-d %b %H:%M}"
+        return f"any point in time from {start} UTC until {until}"
 
 
 @dataclass(frozen=True)
 class ChangeLog:
-    """All spans of one cluster, oldest first. Empty where nothing is recorded."""
+    """A cluster's change log, as a sequence of spans from oldest to newest.
+
+    Methods that take `snapshots` expect all trusted snapshots, oldest first.
+    """
 
     spans: tuple[Span, ...] = ()
 
     @classmethod
     def of(cls, segments: Iterable[Segment]) -> ChangeLog:
         spans: list[Span] = []
-        for stretch, group in groupby(sorted(segments), key=lambda segment: segment.stretch):
-            found = list(group)
-            quiet = _quiet_times(found)
-            spans += [Span(stretch, run, quiet=quiet) for run in _runs(found)]
+        for recording_id, group in groupby(sorted(segments), key=lambda segment: segment.stretch):
+            recorded = list(group)
+            idle_periods = _quiet_times(recorded)
+            spans += [Span(recording_id, run, quiet=idle_periods) for run in _runs(recorded)]
         return cls(_in_order(_set_right(_in_order(spans))))
 
     def is_followed(self, *, now: datetime) -> bool:
-        """Whether somebody still records, as far as the store tells: in quiet times a mark comes each minute."""
+        """Return whether changes are still being recorded. Even an idle cluster gets a new segment every minute."""
         return self.newest is not None and now - max(span.until for span in self.spans) <= STILL_RECORDED
 
     def believing(self, snapshots: Iterable[Snapshot]) -> ChangeLog:
-        """Return the log without what these snapshots refute."""
+        """Return the log without the revision ranges that did not match one of the snapshots."""
         spans = list(self.spans)
         for snapshot in snapshots:
-            compared = snapshot.summary.changes
-            if compared is not None and not compared.agrees:
-                refuted = compared.after, revision_of(snapshot)
-                spans = [part for span in spans for part in _without(span, compared.stretch, *refuted)]
+            comparison = snapshot.summary.changes
+            if comparison is not None and not comparison.agrees:
+                invalid_range = comparison.after, revision_of(snapshot)
+                spans = [part for span in spans for part in _without(span, comparison.stretch, *invalid_range)]
         return self if len(spans) == len(self.spans) and spans == list(self.spans) else ChangeLog(_in_order(spans))
 
     @property
@@ -321,72 +332,73 @@ class ChangeLog:
         return self.spans[-1] if self.spans else None
 
     def covered(self, snapshots: Sequence[Snapshot]) -> tuple[Covered, ...]:
-        """Return the times of which every moment can be built, oldest first. `snapshots` are usable,
-        as everywhere here."""
-        found: list[Covered] = []
+        """Return the point-in-time recovery windows, oldest first."""
+        windows: list[Covered] = []
         for span in self.believing(snapshots).spans:
             if not (bases := span.bases(snapshots)):
                 continue
-            part = Covered(span.had_by(bases[0]), span.until, revision_of(bases[0]) + 1, span.last)
-            if part.since > part.until:
+            window = Covered(span.had_by(bases[0]), span.until, revision_of(bases[0]) + 1, span.last)
+            if window.since > window.until:
                 continue
-            if found and part.since <= found[-1].until + _ROUNDED:
-                before = found.pop()
-                # A span that goes on behind another one ends when it ends: the other's clock may have been ahead.
-                until = part.until if part.last_revision > before.last_revision else max(before.until, part.until)
-                part = Covered(
-                    before.since,
-                    until,
-                    min(before.first_revision, part.first_revision),
-                    max(before.last_revision, part.last_revision),
+            if windows and window.since <= windows[-1].until + _ROUNDED:
+                previous = windows.pop()
+                # The span with the higher revisions determines the end, because the other clock may have been ahead.
+                until = (
+                    window.until if window.last_revision > previous.last_revision else max(previous.until, window.until)
                 )
-            found.append(part)
-        return tuple(found)
+                window = Covered(
+                    previous.since,
+                    until,
+                    min(previous.first_revision, window.first_revision),
+                    max(previous.last_revision, window.last_revision),
+                )
+            windows.append(window)
+        return tuple(windows)
 
     def latest(self, snapshots: Sequence[Snapshot]) -> Moment | None:
-        """Return the last moment that can be built; None: there is none, or the newest snapshot is as new."""
+        """Return the latest restore point, or None if the log offers nothing newer than the newest snapshot."""
         for span in reversed(self.believing(snapshots).spans):
             if bases := span.bases(snapshots):
                 base = bases[-1]
-                newest = next(each for each in reversed(snapshots) if not each.is_damaged)
+                newest = next(snapshot for snapshot in reversed(snapshots) if not snapshot.is_damaged)
                 is_newer = span.last > revision_of(base) and (newest is base or newest.taken_at < span.until)
                 return _moment(span, base, at=span.until, revision=span.last) if is_newer else None
         return None
 
     def at_time(self, moment: datetime, snapshots: Sequence[Snapshot]) -> Moment | None:
-        """Return the cluster as it was at a moment; None where that is not covered. `snapshots` are
-        usable, oldest first."""
+        """Return the restore point for a time, or None if the log does not cover that time."""
         for span in reversed(self.believing(snapshots).spans):
             if span.since <= moment <= span.until:
-                bases = [each for each in span.bases(snapshots) if span.had_by(each) <= moment]
+                bases = [snapshot for snapshot in span.bases(snapshots) if span.had_by(snapshot) <= moment]
                 if bases:
-                    # The end of a span is named by its second, in which its last changes may have come.
+                    # The end time of a span is truncated to the second, so include the rest of that second.
                     at = moment + _ROUNDED - moment.resolution if moment == span.until else moment
                     return replace(_moment(span, bases[-1], at=at), unsure=span.unsure_at(moment))
         return None
 
     def at_revision(self, revision: int, snapshots: Sequence[Snapshot], *, by: datetime | None = None) -> Moment | None:
-        """Return the cluster as it was at a revision, likewise. Where several histories had it (`by`
-        then), the newest is meant."""
+        """Return the restore point for a revision, or None if the log does not cover that revision.
+
+        If several histories contain the revision, use the newest history that had reached it at the time `by`.
+        """
         for span in reversed(self.believing(snapshots).spans):
             if span.first - 1 <= revision <= span.last and (by is None or span.came_by(revision) <= by):
-                bases = [each for each in span.bases(snapshots) if revision_of(each) <= revision]
+                bases = [snapshot for snapshot in span.bases(snapshots) if revision_of(snapshot) <= revision]
                 if bases:
                     return _moment(span, bases[-1], at=span.came_by(revision), revision=revision)
         return None
 
 
 def usable_bases(catalogue: Catalogue) -> tuple[Snapshot, ...]:
-    """Return the snapshots that changes can be put behind, oldest first.
+    """Return the snapshots that changes can be replayed onto, oldest first.
 
-    What decides about moments takes all of `catalogue.snapshots` instead: what a damaged one once
-    refuted stays refuted.
+    Do not pass the result to `ChangeLog`. It also needs damaged snapshots, because they can invalidate part of the log.
     """
-    return tuple(s for s in catalogue.snapshots if is_usable_base(s))
+    return tuple(snapshot for snapshot in catalogue.snapshots if is_usable_base(snapshot))
 
 
 def is_usable_base(snapshot: Snapshot) -> bool:
-    """Whether changes can be put behind a snapshot."""
+    """Return whether changes can be replayed onto the snapshot."""
     return not snapshot.is_damaged and snapshot.summary.watched is None
 
 
@@ -395,19 +407,18 @@ def _in_order(spans: Iterable[Span]) -> tuple[Span, ...]:
 
 
 def _set_right(spans: Sequence[Span]) -> Iterator[Span]:
-    """Yield spans, which are in order, with when the clock was set right of which the next one shows
-    that it was ahead."""
-    for number, span in enumerate(spans):
-        for other in (*spans[max(number - 1, 0) : number], *spans[number + 1 : number + 2]):
+    """Yield the sorted spans, setting `clock_corrected_at` if an adjacent span shows that the clock was ahead."""
+    for index, span in enumerate(spans):
+        for other in (*spans[max(index - 1, 0) : index], *spans[index + 1 : index + 2]):
             has_later = span.last < other.first <= other.last
             if has_later and other.since + IN_STEP < span.until and span.since + IN_STEP < other.until:
-                span = replace(span, set_right_at=other.since)  # noqa: PLW2901 - the same one, corrected
+                span = replace(span, set_right_at=other.since)  # noqa: PLW2901 - replaced by a corrected copy
         yield span
 
 
-def _without(span: Span, stretch: str, after: int, up_to: int) -> Iterator[Span]:
-    """Yield what is left of a span where the revisions behind `after` up to `up_to` are refuted."""
-    if str(span.stretch) != stretch or span.last <= after or up_to < span.first:
+def _without(span: Span, recording_id: str, after: int, up_to: int) -> Iterator[Span]:
+    """Yield the parts of the span that remain after removing a recording's revisions in (`after`, `up_to`]."""
+    if str(span.stretch) != recording_id or span.last <= after or up_to < span.first:
         yield span
         return
     if span.first <= after:
@@ -417,30 +428,31 @@ def _without(span: Span, stretch: str, after: int, up_to: int) -> Iterator[Span]
 
 
 def _moment(span: Span, base: Snapshot, *, at: datetime, revision: int | None = None) -> Moment:
-    """Return the base with the segments up to there, in order and without a hole. Those of a quiet
-    time have nothing to read."""
-    begin = revision_of(base)
+    """Return a restore point with the non-empty segments that lead from `base` to the given time or revision."""
+    start = revision_of(base)
     end = span.last if revision is None else revision
-    behind: Iterable[Segment] = (s for s in span.segments if s.name.last > begin and s.name.first <= end)
+    segments: Iterable[Segment] = (
+        segment for segment in span.segments if segment.name.last > start and segment.name.first <= end
+    )
     if revision is None:
-        behind = takewhile(lambda each: each.name.since < at and span.is_dated(each), behind)
-    return Moment(base, tuple(each for each in behind if each.name.count), at, revision)
+        segments = takewhile(lambda segment: segment.name.since < at and span.is_dated(segment), segments)
+    return Moment(base, tuple(segment for segment in segments if segment.name.count), at, revision)
 
 
 def _quiet_times(segments: Iterable[Segment]) -> dict[int, tuple[datetime, datetime]]:
-    """Return from when until when a revision was the last one, by the segments without revisions."""
-    found: dict[int, tuple[datetime, datetime]] = {}
+    """Return the period covered by empty segments after each revision."""
+    periods: dict[int, tuple[datetime, datetime]] = {}
     for name in (segment.name for segment in segments if not segment.name.count):
-        since, until = found.get(name.last, (name.since, name.until))
-        found[name.last] = min(since, name.since), max(until, name.until)
-    return found
+        since, until = periods.get(name.last, (name.since, name.until))
+        periods[name.last] = min(since, name.since), max(until, name.until)
+    return periods
 
 
 def _runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
-    """Return the segments of one stretch, which are in order, as runs without a hole, each by the fewest segments."""
+    """Split the sorted segments of one recording into gapless runs, using as few segments as possible."""
     runs: list[list[Segment]] = []
-    reached = (0, datetime.min.replace(tzinfo=UTC))  # the last revision that the run has, and by when
-    best: Segment | None = None  # what reaches furthest of those that can come next
+    reached = (0, datetime.min.replace(tzinfo=UTC))  # The run's last revision and end time.
+    best: Segment | None = None  # The possible next segment that extends furthest.
     for segment in segments:
         if best is not None and segment.name.first > reached[0] + 1:
             runs[-1].append(best)
@@ -462,11 +474,11 @@ def _reach(segment: Segment) -> tuple[int, datetime]:
 
 @dataclass(frozen=True)
 class Moment:
-    """The state of a cluster at a time or a revision: a snapshot, and the changes behind it up to there.
+    """The state of a cluster at a time or revision, defined by a base snapshot and the segments to replay.
 
-    `revision` None: the last one that had come `at` that time, which the last segment knows. `unsure`: that time lies
-    between these two, in which the recording changed hands, or its clock was set. All revisions are there, and of those
-    only the order is known: none of them is taken.
+    If `revision` is None, the replay stops at the last change received by `at`. `uncertain_period` is set if `at` falls
+    into a period without reliable timestamps, caused by a recorder handover or a clock adjustment. No change from that
+    period is applied.
     """
 
     snapshot: Snapshot
@@ -477,5 +489,5 @@ class Moment:
 
     @classmethod
     def of(cls, snapshot: Snapshot) -> Moment:
-        """Return a snapshot as it is."""
+        """Return the restore point of the snapshot itself, with no changes to replay."""
         return cls(snapshot, (), snapshot.taken_at, revision_of(snapshot))

@@ -1,11 +1,10 @@
-"""Which moment a person means by a time or a revision: any that the log of changes covers, else the last one before it.
+"""Resolves a time or revision to a restore point.
 
-- Without a log this is `select` (domain/snapshots/selection.py): the newest snapshot by then.
-- What is not covered is said, with what is taken instead: a moment before it, never one behind it; and where the log
-  goes on.
-- A time that is still to come has no state, and is refused.
-- Damaged snapshots, and those that nobody vouches for, carry no changes; an imported one does where a recording began
-  behind it.
+If the change log does not cover the request, the closest earlier state is used, and a note explains the difference. A
+later state is never used. Without a change log, `domain/snapshots/selection.py` selects a snapshot.
+
+Changes are never replayed onto a damaged or untrusted snapshot. An imported snapshot can be a base if a recording
+started from it.
 """
 
 from __future__ import annotations
@@ -28,8 +27,7 @@ from etcd_dr.hints import hint
 
 @dataclass(frozen=True, slots=True)
 class MomentSelection:
-    """The moment that was meant; without segments it is a snapshot as it is. `note` is for a person,
-    as in `Selection`."""
+    """The selected restore point, with a note for the user about any assumptions or deviations from the request."""
 
     moment: Moment
     is_exact: bool = True
@@ -39,9 +37,10 @@ class MomentSelection:
 def select_moment(
     catalogue: Catalogue, log: ChangeLog, selector: Selector, *, uses_content: bool = True, now: datetime | None = None
 ) -> MomentSelection:
-    """Return the moment that is meant. `uses_content` as with `select`; by `now` a time is known that is still to come.
+    """Return the restore point that matches the selector.
 
-    Raises as `select`, and UsageError for a time to come where there is a log.
+    See `select` for `uses_content` and the errors. If there is a change log, this function also raises UsageError for a
+    time after `now`.
     """
     if not log.spans or not isinstance(selector, AtTime | AtRevision):
         return _as_it_is(select(catalogue, selector, uses_content=uses_content))
@@ -49,22 +48,22 @@ def select_moment(
 
 
 def need_history(catalogue: Catalogue, log: ChangeLog, selector: AtRevision) -> History | None:
-    """Return the history that has a revision, by the snapshots and the log. None: none has, or a time
-    says which is meant.
+    """Return the history that contains the revision, or None if there is none or the selector has a time.
 
-    Raises RevisionAmbiguous where several have it, and none is named.
+    Raises RevisionAmbiguous if several histories contain the revision.
     """
     if selector.by is not None:
         return None
-    usable = catalogue.snapshots
-    bases = ((span, span.bases(usable)) for span in log.believing(usable).spans)
-    logged = {found[0].summary.id: span.last for span, found in bases if found}
+    logged = {}
+    for span in log.believing(catalogue.snapshots).spans:
+        if bases := span.bases(catalogue.snapshots):
+            logged[bases[0].summary.id] = span.last
 
-    def built(snapshots: Sequence[Snapshot]) -> datetime | None:
-        found = log.at_revision(selector.revision, snapshots)
-        return found.at if found is not None else None
+    def revision_time(snapshots: Sequence[Snapshot]) -> datetime | None:
+        restore_point = log.at_revision(selector.revision, snapshots)
+        return restore_point.at if restore_point is not None else None
 
-    return need_one_history(catalogue, selector.revision, logged=logged, built=built)
+    return need_one_history(catalogue, selector.revision, logged=logged, built=revision_time)
 
 
 def _as_it_is(selection: Selection) -> MomentSelection:
@@ -73,7 +72,7 @@ def _as_it_is(selection: Selection) -> MomentSelection:
 
 @dataclass(frozen=True, slots=True)
 class _Choice:
-    """Chooses a moment where there is a log."""
+    """Resolves a time or revision against a non-empty change log."""
 
     catalogue: Catalogue
     log: ChangeLog
@@ -84,63 +83,65 @@ class _Choice:
         return self.log.covered(self.catalogue.snapshots)
 
     def select(self, selector: AtTime | AtRevision, *, uses_content: bool) -> MomentSelection:
-        usable = self.catalogue.snapshots
-        own = None
+        snapshots = self.catalogue.snapshots
+        history = None
         if isinstance(selector, AtTime):
             self._need_past(selector.moment)
-            found = self.log.at_time(selector.moment, usable)
+            restore_point = self.log.at_time(selector.moment, snapshots)
         else:
-            own = need_history(self.catalogue, self.log, selector)
-            found = self.log.at_revision(selector.revision, usable, by=selector.by)
-        if found is not None:
-            return MomentSelection(found, is_exact=found.unsure is None, note=hint(*self._remarks(found, selector)))
-        before = self._last_before(selector, usable, own)
-        selection = None
+            history = need_history(self.catalogue, self.log, selector)
+            restore_point = self.log.at_revision(selector.revision, snapshots, by=selector.by)
+        if restore_point is not None:
+            note = hint(*self._remarks(restore_point, selector))
+            return MomentSelection(restore_point, is_exact=restore_point.unsure is None, note=note)
+
+        fallback = self._last_before(selector, snapshots, history)
         try:
             selection = select(self.catalogue, selector, uses_content=uses_content)
         except SnapshotNotFound as error:
-            if before is None:
+            if fallback is None:
                 raise self._with_beginning(error) from error
-        if selection is not None:
-            snapshot = selection.snapshot
-            is_time = isinstance(selector, AtTime)
-            if before is None or not (
-                before.at > snapshot.taken_at if is_time else (before.revision or 0) > revision_of(snapshot)
-            ):
+        else:
+            if fallback is None or not self._is_closer(fallback, selection.snapshot, selector):
                 return _as_it_is(selection)
-        if before is None:
-            raise AssertionError("expected a snapshot or a point in the change log")
-        distance = (
-            self._from_time(selector, before) if isinstance(selector, AtTime) else self._from_revision(selector, before)
-        )
-        return MomentSelection(before, is_exact=False, note=hint(*distance))
 
-    def _need_past(self, moment: datetime) -> None:
-        covered = self._covered
-        if self.now is None or not is_ahead(moment, now=self.now) or (covered and moment <= covered[-1].until):
-            return  # or this machine's clock is behind
-        newest = f"The latest available point in time is --at {time_document(covered[-1].until)}." if covered else ""
+        if isinstance(selector, AtTime):
+            notes = self._from_time(selector, fallback)
+        else:
+            notes = self._from_revision(selector, fallback)
+        return MomentSelection(fallback, is_exact=False, note=hint(*notes))
+
+    @staticmethod
+    def _is_closer(fallback: Moment, snapshot: Snapshot, selector: AtTime | AtRevision) -> bool:
+        if isinstance(selector, AtTime):
+            return fallback.at > snapshot.taken_at
+        return (fallback.revision or 0) > revision_of(snapshot)
+
+    def _need_past(self, timestamp: datetime) -> None:
+        windows = self._covered
+        if self.now is None or not is_ahead(timestamp, now=self.now) or (windows and timestamp <= windows[-1].until):
+            return  # If the log covers a future time, this machine's clock is slow.
+        newest = f"The latest available point in time is --at {time_document(windows[-1].until)}." if windows else ""
         raise UsageError(
             "the specified time is in the future",
-            subject=f"--at {time_document(moment)}",
+            subject=f"--at {time_document(timestamp)}",
             next_step=f"Specify an earlier time. {newest}".rstrip(),
         )
 
-    def _remarks(self, found: Moment, selector: AtTime | AtRevision) -> Iterator[str]:
+    def _remarks(self, restore_point: Moment, selector: AtTime | AtRevision) -> Iterator[str]:
         if isinstance(selector, AtTime):
             yield from self._wrong_clock()
             if selector.assumption:
-                yield f"interpreted the time as {time_document(found.at)} (assuming {selector.assumption})"
-        if found.unsure is not None:
-            began, ended = map(time_document, found.unsure)
+                yield f"interpreted the time as {time_document(restore_point.at)} (assuming {selector.assumption})"
+        if restore_point.unsure is not None:
+            start, end = map(time_document, restore_point.unsure)
             yield (
-                f"using the state at {began}: exact timestamps are not available for changes between {began} and "
-                f"{ended}. Either the clock was adjusted or another process took over recording"
+                f"using the state at {start}: exact timestamps are not available for changes between {start} and "
+                f"{end}. Either the clock was adjusted or another process took over recording"
             )
 
     def _wrong_clock(self) -> Iterator[str]:
-        """Yield that this machine's clock is behind, where the log shows it: `10m` is then another
-        moment than a person means."""
+        """Yield a warning if the local clock appears to be slow, which would shift relative times such as `10m`."""
         end = max(span.until for span in self.log.spans)
         if self.now is not None and is_ahead(end, now=self.now):
             yield (
@@ -149,64 +150,70 @@ class _Choice:
             )
 
     def _last_before(
-        self, selector: AtTime | AtRevision, usable: Sequence[Snapshot], own: History | None = None
+        self, selector: AtTime | AtRevision, snapshots: Sequence[Snapshot], history: History | None = None
     ) -> Moment | None:
-        """Return the last moment of the log before a time or a revision that it does not cover, in
-        the history that had it (`own`)."""
-        covered = self.log.covered(usable)
-        if isinstance(selector, AtTime):
-            ends = [each.until for each in covered if each.until <= selector.moment]
-            return self.log.at_time(max(ends), usable) if ends else None
-        revisions = [each.last_revision for each in covered if each.last_revision <= selector.revision]
-        found = self.log.at_revision(max(revisions), usable) if revisions else None
-        if own is not None and found is not None and own.leaves_out(found.snapshot, found.revision or 0):
-            earlier = AtRevision(own.written.after)
-            return self._last_before(selector, own.snapshots) or self._last_before(earlier, usable)
-        return found
+        """Return the last restore point before a time or revision that the log does not cover.
 
-    def _from_revision(self, selector: AtRevision, before: Moment) -> Iterator[str]:
-        """Yield what is taken instead, how far it is from what was asked, and where the log goes on."""
-        asked = selector.revision
-        at = before.revision or 0
-        missing = revisions_between(written_in(self.catalogue.snapshots), after=at, up_to=asked)
+        If `history` is given, skip states that belong to other histories.
+        """
+        windows = self.log.covered(snapshots)
+        if isinstance(selector, AtTime):
+            ends = [window.until for window in windows if window.until <= selector.moment]
+            return self.log.at_time(max(ends), snapshots) if ends else None
+        revisions = [window.last_revision for window in windows if window.last_revision <= selector.revision]
+        restore_point = self.log.at_revision(max(revisions), snapshots) if revisions else None
+        if (
+            history is not None
+            and restore_point is not None
+            and history.leaves_out(restore_point.snapshot, restore_point.revision or 0)
+        ):
+            earlier = AtRevision(history.written.after)
+            return self._last_before(selector, history.snapshots) or self._last_before(earlier, snapshots)
+        return restore_point
+
+    def _from_revision(self, selector: AtRevision, fallback: Moment) -> Iterator[str]:
+        """Yield notes about the revision that is used instead of the requested one, and the next available one."""
+        requested = selector.revision
+        at = fallback.revision or 0
+        missing = revisions_between(written_in(self.catalogue.snapshots), after=at, up_to=requested)
         if missing is None:
             yield (
-                f"revision {asked} does not exist: it was skipped by a revision bump during a recovery. Using "
+                f"revision {requested} does not exist: it was skipped by a revision bump during a recovery. Using "
                 f"revision {at}, the last revision before the bump"
             )
         else:
             yield (
-                f"revision {asked} is not in the change log. Using revision {at}, which is "
+                f"revision {requested} is not in the change log. Using revision {at}, which is "
                 f"{count(missing, 'revision')} earlier"
             )
-        following = next((each for each in self._covered if each.first_revision > asked), None)
+        following = next((window for window in self._covered if window.first_revision > requested), None)
         if following is not None:
             yield f"the next available revision is {following.first_revision - 1}"
 
-    def _from_time(self, selector: AtTime, before: Moment) -> Iterator[str]:
-        """Yield the same of a time."""
+    def _from_time(self, selector: AtTime, fallback: Moment) -> Iterator[str]:
+        """Yield notes about the time that is used instead of the requested one, and the next available one."""
         if selector.assumption:
             yield f"interpreted the time as {time_document(selector.moment)} (assuming {selector.assumption})"
-        earlier = long_duration(selector.moment - before.at.replace(microsecond=0))
-        wanted = time_document(selector.moment)
-        taken = f"Using {time_document(before.at)}, which is {earlier} earlier"
+        earlier = long_duration(selector.moment - fallback.at.replace(microsecond=0))
+        requested = time_document(selector.moment)
+        fallback_note = f"Using {time_document(fallback.at)}, which is {earlier} earlier"
         is_newest = selector.moment > max(span.until for span in self.log.spans)
         if is_newest and self.now is not None and self.log.is_followed(now=self.now):
             yield (
-                f"the latest changes have not reached the store yet. {taken}. To use {wanted} exactly, try again in "
-                "a few seconds"
+                f"the latest changes have not reached the store yet. {fallback_note}. To use {requested} exactly, "
+                "try again in a few seconds"
             )
             return
-        yield f"the change log does not cover {wanted}. {taken}"
-        following = next((each for each in self._covered if each.since > selector.moment), None)
+        yield f"the change log does not cover {requested}. {fallback_note}"
+        following = next((window for window in self._covered if window.since > selector.moment), None)
         if following is not None:
             yield f"the next available point in time is {time_document(following.since)}"
 
     def _with_beginning(self, error: SnapshotNotFound) -> SnapshotNotFound:
-        """Return the error of a moment before everything, with the first one that there is."""
-        if covered := self._covered:
+        """Add the earliest available time and any clock warning to the error's hint."""
+        if windows := self._covered:
             error.next_step = hint(
-                f"The earliest available point in time is --at {time_document(covered[0].since)}.", error.next_step
+                f"The earliest available point in time is --at {time_document(windows[0].since)}.", error.next_step
             )
         for note in self._wrong_clock():
             error.next_step = hint(f"{note[0].upper()}{note[1:]}.", error.next_step)
@@ -215,8 +222,10 @@ class _Choice:
 
 @dataclass(frozen=True, slots=True)
 class MomentToDrill:
-    """A moment to rehearse, and the way on to the next snapshot, whose hash shows whether the log is
-    right; None: there is none yet."""
+    """A restore point to test in a drill.
+
+    If there is a later snapshot, the drill also replays the log up to it and compares the hashes to verify the log.
+    """
 
     moment: Moment
     following: Snapshot | None = None
@@ -224,25 +233,27 @@ class MomentToDrill:
 
     @classmethod
     def of(cls, moment: Moment, log: ChangeLog, catalogue: Catalogue) -> MomentToDrill:
-        """Return a moment with the next snapshot of its history."""
+        """Pair a restore point with the next snapshot in its history, if there is one."""
         base = moment.snapshot
-        usable = catalogue.snapshots
+        snapshots = catalogue.snapshots
         last = moment.revision if moment.revision is not None else moment.segments[-1].name.last
-        for span in log.believing(usable).spans:
-            bases = span.bases(usable)
-            later = next((each for each in bases if revision_of(each) >= last), None)
+        for span in log.believing(snapshots).spans:
+            bases = span.bases(snapshots)
+            later = next((snapshot for snapshot in bases if revision_of(snapshot) >= last), None)
             if base in bases and later is not None and later is not base:
                 return cls(moment, later, log.at_revision(revision_of(later), [base]))
         return cls(moment)
 
 
-def moment_by_chance(catalogue: Catalogue, log: ChangeLog, chance: random.Random) -> MomentToDrill | None:
-    """Return a moment between the last two proven snapshots, or behind the only one; None where the
-    log does not lead from them."""
+def moment_by_chance(catalogue: Catalogue, log: ChangeLog, rng: random.Random) -> MomentToDrill | None:
+    """Pick a random restore point between the last two verified snapshots, or after the only one.
+
+    Returns None if the change log does not cover that range.
+    """
     newest = catalogue.newest_proven
-    usable = catalogue.snapshots
-    for span in reversed(log.believing(usable).spans):
-        bases = [each for each in span.bases(usable) if each.is_proven and catalogue.counts(each)]
+    snapshots = catalogue.snapshots
+    for span in reversed(log.believing(snapshots).spans):
+        bases = [snapshot for snapshot in span.bases(snapshots) if snapshot.is_proven and catalogue.counts(snapshot)]
         if newest is None or not bases or newest.taken_at - span.until > STILL_RECORDED:
             continue
         base = bases[-1]
@@ -252,6 +263,10 @@ def moment_by_chance(catalogue: Catalogue, log: ChangeLog, chance: random.Random
             end = revision_of(bases[-1])
         if end <= revision_of(base):
             return None
-        moment = log.at_revision(chance.randint(revision_of(base) + 1, end), [base])
-        return MomentToDrill.of(moment, log, catalogue) if moment is not None and moment.segments else None
+        restore_point = log.at_revision(rng.randint(revision_of(base) + 1, end), [base])
+        return (
+            MomentToDrill.of(restore_point, log, catalogue)
+            if restore_point is not None and restore_point.segments
+            else None
+        )
     return None

@@ -1,16 +1,16 @@
-"""What is in a segment of the log: changes in the order of their revisions, as one `etcdserverpb.WatchResponse`.
+"""Reads and writes the payload of a change log segment.
 
-- Field 11 is an `mvccpb.Event`, as etcd's watch sends it. Stock programs read it:
-  `protoc --decode etcdserverpb.WatchResponse`.
-- What etcd does not send stands before the events that it is about, in fields that a WatchResponse has not: 100, a
-  `leasepb.Lease` (id and granted seconds), when a lease is seen first; 101, when the following events came, in Unix
-  milliseconds; 102, how many of the following events are of one revision, where they are more than one.
-- Payloads of neighbours, one behind the other, are the payload of both: so segments grow together without being
-  understood.
-- A stored record is `BE64(revision) _ BE64(sub)`, with a `t` behind it for a deletion, and the event's `KeyValue`; a
-  deletion has the key alone (etcd: mvcc/revision.go, mvcc/kvstore_txn.go).
+A payload is an `etcdserverpb.WatchResponse`, so `protoc --decode` can read it. Field 11 contains the `mvccpb.Event`
+messages in revision order. Three additional fields precede the events that they describe:
 
-`PayloadWriter` writes it, `cut` reads it, and `compare` says whether a snapshot has the same records.
+- 100: a `leasepb.Lease` with the ID and granted TTL, written when a lease first appears.
+- 101: the time at which the following events were received, in Unix milliseconds.
+- 102: the number of events in the next revision, if it has more than one.
+
+Adjacent payloads can be merged by concatenation, without parsing them.
+
+etcd stores an event's `KeyValue` under the key `BE64(revision) _ BE64(sub)`. For a deletion, it appends `t` to that key
+and stores only the key field of the `KeyValue` (etcd's mvcc/revision.go and mvcc/kvstore_txn.go).
 """
 
 from __future__ import annotations
@@ -34,28 +34,37 @@ _GROUP = 102
 _EVENT_TAG = _EVENTS << 3 | 2
 _KEY_TAG = 0x0A
 _RECORD_TAG = 0x12
-_SIZES = {1: 8, 5: 4}  # of fixed-width fields, by wire type
-_LATEST_MS = 253_402_300_799_999  # the last one of the year 9999
+_SIZES = {1: 8, 5: 4}  # By protobuf wire type.
+_LATEST_MS = 253_402_300_799_999  # The end of the year 9999.
 _BYTES_AT_ONCE = 1 << 20
-"""So much is walked before it is looked at: bytes that are no events cost no more memory than that."""
+"""The payload is scanned and validated in batches of this size, which bounds memory use on invalid input."""
 
 Ints = NDArray[np.int64]
 Words = NDArray[np.uint64]
 Flags = NDArray[np.bool_]
 StoredRecords = tuple[Words, Words, Ints]
-"""Some records of a snapshot, in order: main revision, twice the sub revision plus one for a
-deletion, and `hash` of the bytes of each."""
+"""A sorted batch of snapshot records, as three arrays.
 
-PLACE, KEY, RECORD = range(3)
+They contain the main revisions, the sub-revisions as `2 * sub + is_deletion`, and the `hash` of each record.
+"""
+
+PLACE = 0
+KEY = 1
+RECORD = 2
 _SUB_BITS = 39
-"""Of a place: twice the sub revision, and whether it is a deletion. The rest is the revision, counted
-from the block's first one."""
+"""The number of low bits of a position that contain the sub-revision and the deletion flag.
+
+The high bits contain the main revision, relative to the start of the block.
+"""
 _KEYS_AT_ONCE = 1 << 20
 _MOST_NAMED = 3
 
 
 class Change(NamedTuple):
-    """One event. `record` is the `mvccpb.KeyValue` as etcd stores it; `at` is when it came, by the recorder's clock."""
+    """A put or delete event.
+
+    `record` is the `mvccpb.KeyValue` as etcd stores it, and `at` is the time at which the recorder received it.
+    """
 
     revision: int
     sub: int
@@ -65,18 +74,17 @@ class Change(NamedTuple):
 
 
 def place_of(main: int, marked_sub: int = 0) -> bytes:
-    """Return the key under which etcd stores a change. `marked_sub`: twice the sub revision, plus one
-    for a deletion."""
+    """Return the bbolt key under which etcd stores a change. `marked_sub` is `2 * sub_revision + is_deletion`."""
     return main.to_bytes(8) + b"_" + (marked_sub >> 1).to_bytes(8) + b"t" * (marked_sub & 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """Changes of one payload: the record of change `i` is `payload[start[i]:end[i]]`, its place what
-    `main` and `marked_sub` say.
+    """The changes in a payload, in columnar form.
 
-    `times` says from which one on which time holds, `leases` are the granted seconds by id,
-    `next_revision` is the one behind the payload.
+    Change `i` has the record `payload[start[i]:end[i]]` and the key `revision_key(main[i], marked_sub[i])`. Each entry
+    of `times` gives the receive time from that row onward. `leases` maps lease IDs to granted TTLs in seconds.
+    `next_revision` is the first revision after the payload.
     """
 
     payload: bytes
@@ -94,19 +102,19 @@ class Changes:
     def __iter__(self) -> Iterator[Change]:
         times = dict(self.times)
         at = None
-        places = zip(self.main.tolist(), self.marked_sub.tolist(), strict=True)
-        for row, ((main, marked_sub), record) in enumerate(zip(places, self.records, strict=True)):
+        revisions = zip(self.main.tolist(), self.marked_sub.tolist(), strict=True)
+        for row, ((main, marked_sub), record) in enumerate(zip(revisions, self.records, strict=True)):
             at = times.get(row, at)
             yield Change(main, marked_sub >> 1, record, bool(marked_sub & 1), at)
 
     @property
     def records(self) -> Iterator[bytes]:
-        """What etcd stores of each."""
+        """The serialized `KeyValue` of each change."""
         return (self.payload[start:end] for start, end in zip(self.start.tolist(), self.end.tolist(), strict=True))
 
     @property
     def keys(self) -> Iterator[bytes]:
-        """The user's key of each. Raises Malformed."""
+        """The etcd key of each change. Raises Malformed if a key length is invalid."""
         start, size, is_long = _lengths(np.frombuffer(self.payload, dtype=np.uint8), self.start + 1)
         for row in np.flatnonzero(is_long).tolist():
             size[row], start[row] = varint(self.payload, int(self.start[row]) + 1)
@@ -114,83 +122,87 @@ class Changes:
 
     @property
     def pieces(self) -> Iterator[bytes]:
-        """Place and record in turn: one behind the other they are what the pages of a database hold."""
-        places = map(place_of, self.main.tolist(), self.marked_sub.tolist())
-        return (piece for both in zip(places, self.records, strict=True) for piece in both)
+        """The revision keys and records in alternating order, as they are laid out in a database page."""
+        revision_keys = map(place_of, self.main.tolist(), self.marked_sub.tolist())
+        return (piece for pair in zip(revision_keys, self.records, strict=True) for piece in pair)
 
     def part(self, first: int, last: int) -> Changes:
-        """Return some of them."""
+        """Return the changes in the rows from `first` up to, but not including, `last`."""
         return self._taken(slice(first, last), [(max(0, row - first), at) for row, at in self.times if row < last])
 
     def having(self, words: Sequence[bytes]) -> Changes:
-        """Return those in whose record one of the words occurs; an empty word is in none."""
+        """Return the changes whose record contains any of the substrings. An empty substring matches nothing."""
         starts = self.start.tolist()
         ends = self.end.tolist()
-        found = set[int]()
-        for word in filter(None, words):
-            at = self.payload.find(word)
+        matches = set[int]()
+        for substring in filter(None, words):
+            at = self.payload.find(substring)
             while at >= 0 and (row := bisect_right(ends, at)) < len(ends):
                 if is_inside := starts[row] <= at:
-                    found.add(row)
-                at = self.payload.find(word, ends[row] if is_inside else starts[row])
-        rows = sorted(found)
+                    matches.add(row)
+                at = self.payload.find(substring, ends[row] if is_inside else starts[row])
+        rows = sorted(matches)
         return self._taken(rows, [(bisect_left(rows, row), at) for row, at in self.times])
 
     def _taken(self, rows: slice | list[int], times: Sequence[tuple[int, datetime]]) -> Changes:
-        columns = {name: getattr(self, name)[rows] for name in ("start", "end", "main", "marked_sub")}
-        return replace(self, times=times, **columns)
+        return replace(
+            self,
+            start=self.start[rows],
+            end=self.end[rows],
+            main=self.main[rows],
+            marked_sub=self.marked_sub[rows],
+            times=times,
+        )
 
     def count_up_to(self, revision: int) -> int:
-        """Return how many changes have at most this revision."""
+        """Return the number of changes at or below the revision."""
         return int(np.searchsorted(self.main, np.uint64(revision), side="right"))
 
     def count_by(self, moment: datetime) -> int:
-        """Return how many changes had come by a time."""
+        """Return the number of changes that had been received by the given time."""
         return next((row for row, at in self.times if at > moment), len(self))
 
 
 def cut(payload: bytes, revision: int) -> Changes:
-    """Return the changes of a payload that begins with a revision. Raises Malformed.
+    """Parse an untrusted payload that starts at `revision`. Raises Malformed if it is invalid.
 
-    This is the one parser, for some millions of changes a second:
-    - The bytes come from a store. Whatever they are, it ends with records or with Malformed, in one pass and in bounded
-      memory.
-    - Only the lengths of the events are read one by one. What is in them is looked at by the thousand, and alone where
-      etcd would have written it otherwise.
-    - Nothing is copied: a record is named by where it lies in the payload.
+    The parser makes one pass in bounded memory and handles millions of changes per second. It reads only the event
+    lengths in a Python loop, and decodes the events with numpy unless their encoding is unusual. Records are returned
+    as offsets into the payload, without copying.
     """
-    walk = _Walk(payload)
+    scanner = _Walk(payload)
     parts: list[tuple[Ints, Ints, Ints]] = []
     try:
-        while walk.at < len(payload):
-            parts.append(_records(payload, *walk.events()))
+        while scanner.at < len(payload):
+            parts.append(_records(payload, *scanner.events()))
     except IndexError:
         raise Malformed("the payload ends in the middle of a field") from None
     start, end, is_deletion = (
         np.concatenate([np.zeros(0, dtype=np.int64), *(part[column] for part in parts)]) for column in range(3)
     )
-    main, sub, next_revision = _numbered(len(start), revision, walk.groups)
+    main, sub, next_revision = _numbered(len(start), revision, scanner.groups)
     marked_sub = sub << np.uint64(1) | is_deletion.astype(np.uint64)
-    return Changes(payload, start, end, main, marked_sub, walk.times, walk.leases, next_revision)
+    return Changes(payload, start, end, main, marked_sub, scanner.times, scanner.leases, next_revision)
 
 
 class _Walk:
-    """Goes from field to field."""
+    """Scans the top-level fields of a payload."""
 
     def __init__(self, payload: bytes) -> None:
         self._payload = payload
-        self.at = self._count = 0
+        self.at = 0
+        self._count = 0
         self.times: list[tuple[int, datetime]] = []
         self.leases: dict[int, int] = {}
         self.groups: list[tuple[int, int]] = []
-        """Which change a revision of several begins with, and how many it has."""
+        """The first row and the number of events of each revision that has several events."""
 
     def events(self) -> tuple[Ints, Ints]:
-        """Return where the next events begin and end."""
+        """Return the start and end offsets of the next batch of events."""
         payload = self._payload
         at = self.at
         ends: list[int] = []
-        begins = [(0, at)]  # of those that do not follow another event
+        starts = [(0, at)]  # The row and offset of each event that does not directly follow another event.
         add = ends.append
         stop = min(at + _BYTES_AT_ONCE, len(payload))
         while at < stop:
@@ -199,26 +211,26 @@ class _Walk:
                 if size < 0x80:
                     at += 2 + size
                 elif (high := payload[at + 2]) < 0x80:
-                    at += size + (high << 7) - 125  # 3 for tag and length, 128 for the bit that says that more follows
+                    at += size + (high << 7) - 125  # Add 3 for the tag and length, minus 128 for the varint flag.
                 else:
                     size, start = varint(payload, at + 1)
                     at = start + size
                 add(at)
             else:
                 at = self._take_other(at, self._count + len(ends))
-                begins.append((len(ends), at))
+                starts.append((len(ends), at))
         if at > len(payload):
             raise Malformed("the payload ends in the middle of a field")
         self.at = at
         self._count += len(ends)
         end = np.array(ends, dtype=np.int64)
         begin = np.concatenate([[0], end]).astype(np.int64)
-        index, places = np.array(begins, dtype=np.int64).T
-        begin[index] = places  # where an index comes twice, the last one counts
+        index, offsets = np.array(starts, dtype=np.int64).T
+        begin[index] = offsets  # If an index is repeated, the last value wins.
         return begin[:-1], end
 
     def _take_other(self, at: int, index: int) -> int:
-        """Take in a field that is no event, before the event of this number. Return where it ends."""
+        """Read a metadata field that precedes event number `index`, and return its end offset."""
         payload = self._payload
         tag, at = varint(payload, at)
         number = tag >> 3
@@ -245,55 +257,59 @@ class _Walk:
         return at + size
 
 
-def _records(payload: bytes, begin: Ints, end: Ints) -> tuple[Ints, Ints, Ints]:
-    """Return where the record of each event begins and ends, and whether it is a deletion."""
+def _records(payload: bytes, event_start: Ints, end: Ints) -> tuple[Ints, Ints, Ints]:
+    """Return the start offset, end offset and deletion flag of each event's record."""
     if not len(end):
-        return begin, end, end
+        return event_start, end, end
     image = np.frombuffer(payload, dtype=np.uint8)
     last = len(payload) - 1
-    event = np.minimum(begin + 2 + (image[begin + 1] >= 0x80), last)
-    # `type: DELETE` comes first. A put leaves out its type, which is 0.
+    event = np.minimum(event_start + 2 + (image[event_start + 1] >= 0x80), last)
+    # A deletion starts with its type field. A put omits the field, because its type is the default value.
     is_deletion = (image[event] == 0x08) & (image[np.minimum(event + 1, last)] == 1)
     at = np.minimum(event + 2 * is_deletion, last)
-    start, size, is_odd = _lengths(image, at + 1)
-    is_odd |= (image[at] != _RECORD_TAG) | (start + size != end)
-    deleted = np.flatnonzero(is_deletion & ~is_odd)
-    if len(deleted):  # of these etcd stores the key alone
+    start, size, is_unusual = _lengths(image, at + 1)
+    is_unusual |= (image[at] != _RECORD_TAG) | (start + size != end)
+    deleted = np.flatnonzero(is_deletion & ~is_unusual)
+    if len(deleted):  # etcd stores only the key of a deletion.
         key, size, is_long = _lengths(image, start[deleted] + 1)
         end = end.copy()
-        is_odd[deleted] = is_long | (image[start[deleted]] != _KEY_TAG) | (key + size > end[deleted])
-        end[deleted] = np.where(is_odd[deleted], end[deleted], key + size)
-    others = np.flatnonzero(is_odd)
-    if len(others):
+        is_unusual[deleted] = is_long | (image[start[deleted]] != _KEY_TAG) | (key + size > end[deleted])
+        end[deleted] = np.where(is_unusual[deleted], end[deleted], key + size)
+    unusual_rows = np.flatnonzero(is_unusual)
+    if len(unusual_rows):
         end = end.copy()
         is_deletion = is_deletion.copy()
-        for row in others.tolist():
-            inner = varint(payload, int(begin[row]) + 1)[1]
-            first, behind, is_deletion[row] = _record(payload[inner : int(end[row])])
-            start[row] = inner + first
-            end[row] = inner + behind
+        for row in unusual_rows.tolist():
+            inner = varint(payload, int(event_start[row]) + 1)[1]
+            record_start, record_end, is_deletion[row] = _record(payload[inner : int(end[row])])
+            start[row] = inner + record_start
+            end[row] = inner + record_end
     return start, end, is_deletion.astype(np.int64)
 
 
 def _lengths(image: NDArray[np.uint8], at: Ints) -> tuple[Ints, Ints, NDArray[np.bool_]]:
-    """Read lengths of one or two bytes, which nearly all are: what each is about begins there, is so
-    long, or it is a longer one."""
+    """Decode the one-byte and two-byte length prefixes at the given offsets.
+
+    Returns the content offsets, the lengths, and flags for the rare longer prefixes, which the caller must decode.
+    """
     low, high = (image[np.minimum(at + offset, len(image) - 1)].astype(np.int64) for offset in (0, 1))
     is_long = low >= 0x80
     return at + 1 + is_long, np.where(is_long, (low & 0x7F) | (high << 7), low), is_long & (high >= 0x80)
 
 
 def _record(event: bytes) -> tuple[int, int, bool]:
-    """Return where the record of an event lies in it, and whether it is a deletion: of that etcd
-    stores the key, field 1 of its record."""
+    """Return the start offset, end offset and deletion flag of the record in one event.
+
+    For a deletion, the range covers only the key (field 1), because etcd stores nothing else.
+    """
     if event[:1] == bytes([_RECORD_TAG]):
         size, at = varint(event, 1)
         if at + size != len(event):
             raise Malformed("an event has unexpected data after its record")
         return at, len(event), False
-    found = dict(fields(event))
-    record = found.get(2)
-    if found.get(1) != 1 or not isinstance(record, bytes) or record[:1] != bytes([_KEY_TAG]):
+    event_fields = dict(fields(event))
+    record = event_fields.get(2)
+    if event_fields.get(1) != 1 or not isinstance(record, bytes) or record[:1] != bytes([_KEY_TAG]):
         raise Malformed("an event is neither a put nor a deletion")
     size, at = varint(record, 1)
     if at + size > len(record):
@@ -303,15 +319,15 @@ def _record(event: bytes) -> tuple[int, int, bool]:
 
 
 def _numbered(count: int, revision: int, groups: list[tuple[int, int]]) -> tuple[Words, Words, int]:
-    """Return main and sub revision of each change, and the revision that follows."""
+    """Return the main revision and sub-revision of each change, and the next unused revision."""
     first = revisions = order = np.arange(count, dtype=np.int64)
     if groups:
         index, size = np.array(groups, dtype=np.int64).T
         if index[-1] + size[-1] > count:
             raise Malformed("the payload ends in the middle of a revision")
-        # Behind the first change of a group as many fewer begin a revision as it has more than one.
-        begun, ended = (np.bincount(at, minlength=count + 2)[:count] for at in (index + 1, index + size))
-        is_first = 1 - np.cumsum(begun - ended)
+        # Within a group, only the first change starts a new revision.
+        opened, closed = (np.bincount(at, minlength=count + 2)[:count] for at in (index + 1, index + size))
+        is_first = 1 - np.cumsum(opened - closed)
         first = np.maximum.accumulate(np.where(is_first == 1, order, 0))
         revisions = np.cumsum(is_first) - 1
     next_revision = revision + (int(revisions[-1]) + 1 if count else 0)
@@ -321,18 +337,20 @@ def _numbered(count: int, revision: int, groups: list[tuple[int, int]]) -> tuple
 
 
 class PayloadWriter:
-    """Writes the payload of one segment, complete revisions only."""
+    """Builds a segment payload from complete revisions."""
 
     def __init__(self) -> None:
-        self.changes = self.size_bytes = self._received = 0
+        self.changes = 0
+        self.size_bytes = 0
+        self._received = 0
         self._parts: list[bytes] = []
 
     def lease(self, lease_id: int, granted_seconds: int) -> None:
-        """Note a lease that the events to come are attached to."""
+        """Add a lease that later events refer to."""
         self._add(encoded_field(_LEASE, encoded_field(1, lease_id) + encoded_field(2, granted_seconds)))
 
     def revision(self, events: list[bytes], *, received_ms: int) -> None:
-        """Add one revision, with its events as the watch sent them (`mvccpb.Event`, without `prev_kv`)."""
+        """Add one revision. `events` are serialized `mvccpb.Event` messages without `prev_kv`."""
         if received_ms != self._received:
             self._received = received_ms
             self._add(encoded_field(_RECEIVED, received_ms))
@@ -340,7 +358,7 @@ class PayloadWriter:
             self._add(encoded_field(_GROUP, len(events)))
         for event in events:
             size = len(event)
-            # The length of most has two bytes. A call for each would take half of the time that recording takes here.
+            # The common two-byte length is encoded inline, because a call per event would double the time spent here.
             if 0x80 <= size < 0x4000:
                 head = bytes((_EVENT_TAG, size & 0x7F | 0x80, size >> 7))
             else:
@@ -359,12 +377,11 @@ class PayloadWriter:
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Logged records of whole revisions, in order. Each row has three numbers: its place, and hashes
-    of its key and its bytes.
+    """Fingerprints of the logged records in a range of complete revisions.
 
-    They have 8 bytes each, and are SipHash under a secret of this process (Python's `hash`). So two records that differ
-    pass for the same once in 2^64 times, nothing can be written into a cluster to that end, and whoever compares needs
-    neither the records nor a key that decrypts them.
+    Each row contains a record's position, the hash of its key and the hash of its bytes. A comparison therefore needs
+    neither the records nor a decryption key. Python's `hash` is a 64-bit SipHash with a per-process secret, so
+    collisions have a probability of 2^-64 and cannot be crafted by a client of the cluster.
     """
 
     first: int
@@ -376,34 +393,34 @@ class Block:
 
     @classmethod
     def of(cls, payload: bytes, first_revision: int) -> Block:
-        """Return the records of a segment. Raises Malformed."""
-        found = cut(payload, first_revision)
-        rows = np.empty((len(found), 3), dtype=np.int64)
-        rows[:, PLACE] = (found.main - np.uint64(first_revision)) << np.uint64(_SUB_BITS) | found.marked_sub
-        for column, hashed in ((KEY, found.keys), (RECORD, found.records)):
-            rows[:, column] = np.fromiter(map(hash, hashed), dtype=np.int64, count=len(found))
-        return cls(first_revision, found.next_revision - 1, rows)
+        """Compute the fingerprints of a segment payload. Raises Malformed if the payload is invalid."""
+        changes = cut(payload, first_revision)
+        rows = np.empty((len(changes), 3), dtype=np.int64)
+        rows[:, PLACE] = (changes.main - np.uint64(first_revision)) << np.uint64(_SUB_BITS) | changes.marked_sub
+        for column, hashed in ((KEY, changes.keys), (RECORD, changes.records)):
+            rows[:, column] = np.fromiter(map(hash, hashed), dtype=np.int64, count=len(changes))
+        return cls(first_revision, changes.next_revision - 1, rows)
 
     def mapped(self, memory: mmap.mmap) -> Block:
-        """Return the same block with its rows elsewhere."""
+        """Return an equivalent block backed by `memory`, which must already contain the rows."""
         return Block(self.first, self.last, np.frombuffer(memory, dtype=np.int64).reshape(-1, 3))
 
 
 def joined(blocks: Sequence[Block]) -> Block:
-    """Return neighbours as one block."""
+    """Merge adjacent blocks into one."""
     first = blocks[0].first
     rows = np.concatenate([block.rows for block in blocks])
-    moved = np.repeat([block.first - first for block in blocks], [len(block) for block in blocks])
-    rows[:, PLACE] += moved << _SUB_BITS
+    offsets = np.repeat([block.first - first for block in blocks], [len(block) for block in blocks])
+    rows[:, PLACE] += offsets << _SUB_BITS
     return Block(first, blocks[-1].last, rows)
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """What came of it. `differences` are for a person, the first ones; `is_whole`: also what the
-    snapshot lacks was explained.
+    """The result of comparing the change log with a snapshot.
 
-    It cannot be where the cluster was compacted at a revision that the log has not come to yet.
+    `differences` describes the first few mismatches. `is_complete` is true if records missing from the snapshot were
+    also checked, which is impossible if the cluster was compacted beyond the end of the log.
     """
 
     records: int
@@ -414,85 +431,88 @@ class Comparison:
 def compare(
     blocks: Sequence[Block], stored: Iterable[StoredRecords], *, after: int, up_to: int, compact_revision: int
 ) -> Comparison:
-    """Compare the log with a snapshot's records behind `after`, up to `up_to`, which the log must have come to.
+    """Compare the log with a snapshot's records in the revision range (`after`, `up_to`], which the log must cover.
 
-    They agree (tried with 3.4.23, 3.5.16 and 3.5.30) when
-    - each record of the snapshot stands in the log, byte by byte, and
-    - what the log has and the snapshot lacks is explained by the compaction: at or before its revision, a deletion, or
-      a record that a later one of the same key superseded there.
+    They match if both conditions hold (tested with etcd 3.4.23, 3.5.16 and 3.5.30):
+
+    - Every record in the snapshot is in the log, byte for byte.
+    - Every logged record that the snapshot lacks was compacted. Such a record is at or below the compact revision, and
+      is either a deletion or was superseded by that revision.
     """
-    found = [np.zeros(len(block), dtype=np.bool_) for block in blocks]
+    present_by_block = [np.zeros(len(block), dtype=np.bool_) for block in blocks]
     differences: list[str] = []
     count = 0
     for records in stored:
         main = records[0]
         count += len(main)
-        known = np.zeros(len(main), dtype=np.bool_)
-        for block, seen in zip(blocks, found, strict=True):
-            begin, end = np.searchsorted(main, np.array([block.first, block.last + 1], dtype=np.uint64))
-            if begin < end:
-                known[begin:end] = _look_up(block, seen, records, slice(int(begin), int(end)))
-        wrong = np.flatnonzero(~known)
-        if len(wrong):
-            differences += _named(main[wrong], "record mismatch between the snapshot and the change log")
-    is_whole = compact_revision <= up_to
-    if is_whole:
-        missing = _unexplained(blocks, found, after=after, up_to=up_to, compact_revision=compact_revision)
+        matched = np.zeros(len(main), dtype=np.bool_)
+        for block, present in zip(blocks, present_by_block, strict=True):
+            start, end = np.searchsorted(main, np.array([block.first, block.last + 1], dtype=np.uint64))
+            if start < end:
+                matched[start:end] = _look_up(block, present, records, slice(int(start), int(end)))
+        mismatches = np.flatnonzero(~matched)
+        if len(mismatches):
+            differences += _named(main[mismatches], "record mismatch between the snapshot and the change log")
+    is_complete = compact_revision <= up_to
+    if is_complete:
+        missing = _unexplained(blocks, present_by_block, after=after, up_to=up_to, compact_revision=compact_revision)
         differences += _named(missing, "the snapshot is missing an uncompacted record from the change log")
-    return Comparison(count, tuple(differences[:_MOST_NAMED]), is_whole)
+    return Comparison(count, tuple(differences[:_MOST_NAMED]), is_complete)
 
 
-def _look_up(block: Block, seen: Flags, records: StoredRecords, part: slice) -> Flags:
-    """Say for each record whether the block has the very same, and mark there what was looked up."""
+def _look_up(block: Block, present: Flags, records: StoredRecords, part: slice) -> Flags:
+    """Return whether the block has an identical copy of each record. Set `present` for every position that exists."""
     main, marked_sub, digests = (column[part] for column in records)
-    places = (main - np.uint64(block.first)) << np.uint64(_SUB_BITS) | marked_sub
-    wanted = places.astype(np.int64)
+    positions = (main - np.uint64(block.first)) << np.uint64(_SUB_BITS) | marked_sub
+    wanted = positions.astype(np.int64)
     at = np.minimum(np.searchsorted(block.rows[:, PLACE], wanted), len(block) - 1)
-    is_there = block.rows[at, PLACE] == wanted
-    seen[at[is_there]] = True
-    same: Flags = is_there & (block.rows[at, RECORD] == digests)
+    exists = block.rows[at, PLACE] == wanted
+    present[at[exists]] = True
+    same: Flags = exists & (block.rows[at, RECORD] == digests)
     return same
 
 
 def _unexplained(
-    blocks: Sequence[Block], found: Sequence[Flags], *, after: int, up_to: int, compact_revision: int
+    blocks: Sequence[Block], present_by_block: Sequence[Flags], *, after: int, up_to: int, compact_revision: int
 ) -> Ints:
-    """Return the revisions of logged records that the snapshot lacks although no compaction removed them."""
-    wrong: list[Ints] = []
-    # Of records up to the compaction: revision, key, whether it is missed.
+    """Return the revisions of logged records that are missing from the snapshot but were not compacted."""
+    mismatches: list[Ints] = []
+    # The revisions, key hashes and missing flags of the records up to the compact revision.
     compacted: list[tuple[Ints, Ints, Flags]] = []
-    for block, seen in zip(blocks, found, strict=True):
+    for block, present in zip(blocks, present_by_block, strict=True):
         revisions = block.first + (block.rows[:, PLACE] >> _SUB_BITS)
-        is_missed = ~seen & (revisions > after) & (revisions <= up_to)
-        is_behind = revisions > compact_revision
-        wrong.append(revisions[is_missed & is_behind])
+        is_missing = ~present & (revisions > after) & (revisions <= up_to)
+        is_uncompacted = revisions > compact_revision
+        mismatches.append(revisions[is_missing & is_uncompacted])
         is_deletion = (block.rows[:, PLACE] & 1).astype(np.bool_)
-        if not is_behind.all():
-            before = ~is_behind
-            compacted.append((revisions[before], block.rows[before, KEY], (is_missed & ~is_deletion)[before]))
-    if any(missed.any() for _, _, missed in compacted):
-        wrong += _not_superseded(compacted)
-    return np.concatenate(wrong) if wrong else np.zeros(0, dtype=np.int64)
+        if not is_uncompacted.all():
+            before = ~is_uncompacted
+            compacted.append((revisions[before], block.rows[before, KEY], (is_missing & ~is_deletion)[before]))
+    if any(missing.any() for _, _, missing in compacted):
+        mismatches += _not_superseded(compacted)
+    return np.concatenate(mismatches) if mismatches else np.zeros(0, dtype=np.int64)
 
 
 def _not_superseded(records: Sequence[tuple[Ints, Ints, Flags]]) -> list[Ints]:
-    """Return the revisions of missed records that are the last of their key. Keys are dealt into
-    parts, so that memory stays small."""
+    """Return the revisions of missing records that are the latest version of their key.
+
+    Keys are processed in partitions to limit memory use.
+    """
     parts = 1 + sum(len(keys) for _, keys, _ in records) // _KEYS_AT_ONCE
-    wrong = []
+    mismatches = []
     for part in range(parts):
-        chosen = [keys % parts == part for _, keys, _ in records]
-        keys = np.concatenate([keys[rows] for (_, keys, _), rows in zip(records, chosen, strict=True)])
+        masks = [keys % parts == part for _, keys, _ in records]
+        keys = np.concatenate([keys[rows] for (_, keys, _), rows in zip(records, masks, strict=True)])
         _, from_the_end = np.unique(keys[::-1], return_index=True)
         is_last = np.zeros(len(keys), dtype=np.bool_)
         is_last[len(keys) - 1 - from_the_end] = True
-        missed = np.concatenate([missed[rows] for (_, _, missed), rows in zip(records, chosen, strict=True)])
-        revisions = np.concatenate([at[rows] for (at, _, _), rows in zip(records, chosen, strict=True)])
-        wrong.append(revisions[is_last & missed])
-    return wrong
+        missing = np.concatenate([missing[rows] for (_, _, missing), rows in zip(records, masks, strict=True)])
+        revisions = np.concatenate([at[rows] for (at, _, _), rows in zip(records, masks, strict=True)])
+        mismatches.append(revisions[is_last & missing])
+    return mismatches
 
 
-def _named(revisions: NDArray[np.uint64] | Ints, what: str) -> list[str]:
+def _named(revisions: NDArray[np.uint64] | Ints, problem: str) -> list[str]:
     listed = sorted(set(revisions[:1000].tolist()))
     more = f" and {len(revisions) - 1} more" if len(revisions) > 1 else ""
-    return [f"{what} (revision {listed[0]}{more})"] if listed else []
+    return [f"{problem} (revision {listed[0]}{more})"] if listed else []

@@ -1,18 +1,19 @@
-"""How long the log of changes is kept, and which snapshots it needs meanwhile.
+"""Retention of the change log and its base snapshots.
 
-`keep` is how long any moment can be had, counted back from the newest proven snapshot, as retention of snapshots
-counts: when nothing new arrives, nothing melts away, and a wrong clock here removes nothing.
+The retention period (`keep`) counts back from the newest verified snapshot. Nothing expires if backups stop or the
+local clock is wrong.
 
-Of each span these snapshots stay, so that whatever moment of that time could be built before can be built after:
-- the one that the oldest kept changes begin behind: the newest one before that time, else the oldest one of the span;
-- the newest one of each day, so that a moment is never more than about a day of changes away. That is the one which
-  `keep_daily` keeps.
+To preserve every restore point in that period, these snapshots are kept for each span of the log:
 
-Of the log go, oldest first,
-- what lies before the snapshot that the kept changes begin behind. So the log between a kept snapshot and the next one
-  goes as a whole, and a snapshot that is pinned, or kept for a year, keeps no log;
-- what no snapshot is left for. It stays for a day: another replica may be storing that snapshot just now;
-- what another segment has, too (`covered_segments`): small ones that have grown together, or that two replicas stored.
+- The base of the oldest retained changes. This is the newest snapshot before the period, or else the span's oldest
+  snapshot.
+- The newest snapshot of each day, as with `keep_daily`, so that a restore replays at most about a day of changes.
+
+These segments are removed, oldest first:
+
+- Segments that precede the first retained base. Pinned and long-term snapshots therefore do not retain any changes.
+- Segments without a base. They get a grace period of one day, because another replica may still be uploading the base.
+- Segments contained in another segment, because they were merged or recorded by two replicas (`redundant_segments`).
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _SETTLED = timedelta(days=1)
 
 @dataclass(frozen=True, slots=True)
 class KeptLog:
-    """The log of one cluster, and how long any moment of it is to be had."""
+    """A cluster's change log and its retention period."""
 
     log: ChangeLog
     keep: timedelta
@@ -42,7 +43,7 @@ class KeptLog:
 
 @dataclass(frozen=True, slots=True)
 class SegmentRemoval:
-    """Segments of one stretch that may go, in order, and why; `reason` is a phrase for people."""
+    """The removable segments of one recording, in order, with a human-readable reason."""
 
     stretch: SnapshotId
     segments: tuple[Segment, ...]
@@ -53,35 +54,40 @@ class SegmentRemoval:
         return sum(segment.size_bytes for segment in self.segments)
 
 
-def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tzinfo = UTC) -> Mapping[str, str]:
-    """Return the snapshots that the log needs, by id, each with the reason for people. `snapshots`
-    are all, oldest first."""
+def bases_to_keep(retained: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tzinfo = UTC) -> Mapping[str, str]:
+    """Map the ID of each snapshot that the change log needs to a human-readable reason.
+
+    `snapshots` must contain all snapshots, oldest first.
+    """
     newest = newest_good(snapshots)
     if newest is None:
         return {}
-    since = newest.taken_at - kept.keep
-    needed = {each.summary.id: "marks part of the change log as invalid" for each in _refuting(kept, snapshots)}
-    for span in kept.log.believing(snapshots).spans:
+    since = newest.taken_at - retained.keep
+    needed = {
+        snapshot.summary.id: "marks part of the change log as invalid" for snapshot in _refuting(retained, snapshots)
+    }
+    for span in retained.log.believing(snapshots).spans:
         bases = span.bases(snapshots)
         first = _first_base(span, bases, since)
         if first is None or span.until < since:
             continue
-        for day, found in groupby(bases[bases.index(first) + 1 :], key=lambda each: _day(each, time_zone)):
+        for day, same_day in groupby(bases[bases.index(first) + 1 :], key=lambda snapshot: _day(snapshot, time_zone)):
             needed.setdefault(
-                _best(list(found)).summary.id,
+                _best(list(same_day)).summary.id,
                 f"base snapshot for point-in-time recovery ({day} and the following day)",
             )
-        begins = max(since, span.came_by(revision_of(first)))
-        needed[first.summary.id] = f"base snapshot for point-in-time recovery since {begins:%Y-%m-%d %H:%M} UTC"
+        window_start = max(since, span.came_by(revision_of(first)))
+        needed[first.summary.id] = f"base snapshot for point-in-time recovery since {window_start:%Y-%m-%d %H:%M} UTC"
     return needed
 
 
 def removable_segments(
     segments: Iterable[Segment], snapshots: Sequence[Snapshot], *, keep: timedelta, doubtful: Collection[str] = ()
 ) -> tuple[SegmentRemoval, ...]:
-    """Return what may go of the log. `snapshots` are those that retention keeps, usable, oldest first.
+    """Return the segments that can be removed.
 
-    `doubtful` are names of others, which are not known well enough to say that the log does not need them.
+    `snapshots` are the usable snapshots that retention keeps, oldest first. `uncertain_ids` identifies other snapshots
+    whose state is unknown and that may still be a base.
     """
     newest = newest_good(snapshots)
     if newest is None:
@@ -97,7 +103,8 @@ def removable_segments(
         if first is not None:
             end = revision_of(first)
             until = first.taken_at
-        if span.until < since and span.last <= revision_of(newest):  # else a clock was behind when it was recorded
+        # A span that looks expired but has newer revisions was recorded with a slow clock.
+        if span.until < since and span.last <= revision_of(newest):
             end = span.last + 1
             until = span.until
         elif first is None or span.came_by(revision_of(first)) > since:
@@ -105,78 +112,84 @@ def removable_segments(
                 continue
             until = min(until, newest.taken_at - _SETTLED)
             reason = "its base snapshot no longer exists"
-        gone = tuple(
+        removable = tuple(
             segment
             for segment in listed
             if segment.stretch == span.stretch
             and span.first - 1 <= segment.name.last < end
             and segment.name.until <= until
         )
-        if gone:
-            removals.append(SegmentRemoval(span.stretch, gone, reason))
+        if removable:
+            removals.append(SegmentRemoval(span.stretch, removable, reason))
     return tuple(removals)
 
 
 def moments_without(
-    log: ChangeLog, snapshots: Sequence[Snapshot], gone: Collection[SnapshotId]
+    log: ChangeLog, snapshots: Sequence[Snapshot], deleted_ids: Collection[SnapshotId]
 ) -> tuple[tuple[datetime, datetime], ...]:
-    """Return the times of which no moment could be had without some snapshots, oldest first.
-    `snapshots` are all, oldest first."""
-    left = [(each.since, each.until) for each in log.covered([each for each in snapshots if each.id not in gone])]
+    """Return the recovery windows that would be lost by deleting the given snapshots, oldest first.
+
+    `snapshots` must contain all snapshots, oldest first.
+    """
+    remaining = [snapshot for snapshot in snapshots if snapshot.id not in deleted_ids]
+    remaining_windows = [(window.since, window.until) for window in log.covered(remaining)]
     lost = []
-    for covered in log.covered(snapshots):
-        since = covered.since
-        for begin, end in left:
-            if begin <= covered.until and end >= since:
-                if begin > since:
-                    lost.append((since, begin))
+    for window in log.covered(snapshots):
+        since = window.since
+        for start, end in remaining_windows:
+            if start <= window.until and end >= since:
+                if start > since:
+                    lost.append((since, start))
                 since = max(since, end)
-        if since < covered.until:
-            lost.append((since, covered.until))
+        if since < window.until:
+            lost.append((since, window.until))
     return tuple(lost)
 
 
 def covered_segments(segments: Iterable[Segment]) -> Iterator[tuple[Segment, Segment]]:
-    """Yield each segment of which another one has all revisions and all of the time, with that one."""
+    """Yield each redundant segment, paired with a segment that contains its entire revision and time range."""
     listed = sorted(segments)
     for span in ChangeLog.of(listed).spans:
         used = set(span.segments)
-        reaches = [(each.name.last, each.name.until) for each in span.segments]
+        end_positions = [(segment.name.last, segment.name.until) for segment in span.segments]
         for segment in listed:
             if segment.stretch != span.stretch or segment in used:
                 continue
-            place = bisect_left(reaches, (segment.name.last, segment.name.until))
-            if place < len(reaches) and _has(span.segments[place].name, segment.name):
-                yield segment, span.segments[place]
+            index = bisect_left(end_positions, (segment.name.last, segment.name.until))
+            if index < len(end_positions) and _has(span.segments[index].name, segment.name):
+                yield segment, span.segments[index]
 
 
-def _has(one: SegmentName, other: SegmentName) -> bool:
-    is_in_it = one.first <= other.first and other.last <= one.last
-    return is_in_it and one.since <= other.since and other.until <= one.until
+def _has(outer: SegmentName, inner: SegmentName) -> bool:
+    contains_revisions = outer.first <= inner.first and inner.last <= outer.last
+    return contains_revisions and outer.since <= inner.since and inner.until <= outer.until
 
 
-def _refuting(kept: KeptLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:
-    """Yield the snapshots without which a part of the log that is wrong would be believed."""
-    stretches = {str(span.stretch): span.last for span in kept.log.spans}
+def _refuting(retained: KeptLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:
+    """Yield the snapshots that mark part of the log as invalid. Deleting them would make that part look valid again."""
+    last_revisions = {str(span.stretch): span.last for span in retained.log.spans}
     for snapshot in snapshots:
-        compared = snapshot.summary.changes
-        if compared is not None and not compared.agrees and stretches.get(compared.stretch, 0) > compared.after:
+        comparison = snapshot.summary.changes
+        if (
+            comparison is not None
+            and not comparison.agrees
+            and last_revisions.get(comparison.stretch, 0) > comparison.after
+        ):
             yield snapshot
 
 
 def _first_base(span: Span, bases: Sequence[Snapshot], since: datetime) -> Snapshot | None:
-    """Return the snapshot that the changes of a span from a moment on are put behind. `bases` are all
-    it has, in order."""
-    found = [each for each in bases if revision_of(each) < span.last or each.taken_at < span.until]
-    before = [each for each in found if span.came_by(revision_of(each)) <= since]
+    """Return the base snapshot needed to replay the span from `since`. `bases` must be sorted by revision."""
+    candidates = [snapshot for snapshot in bases if revision_of(snapshot) < span.last or snapshot.taken_at < span.until]
+    before = [snapshot for snapshot in candidates if span.came_by(revision_of(snapshot)) <= since]
     if not before:
-        return found[0] if found else None
+        return candidates[0] if candidates else None
     return _best(before)
 
 
 def _best(snapshots: Sequence[Snapshot]) -> Snapshot:
-    """Return the newest proven one, else the newest."""
-    return next((each for each in reversed(snapshots) if each.is_proven), snapshots[-1])
+    """Return the newest verified snapshot, or the newest snapshot if none is verified."""
+    return next((snapshot for snapshot in reversed(snapshots) if snapshot.is_proven), snapshots[-1])
 
 
 def _day(snapshot: Snapshot, time_zone: tzinfo) -> str:
@@ -184,7 +197,7 @@ def _day(snapshot: Snapshot, time_zone: tzinfo) -> str:
 
 
 def _is_within(name: str, span: Span) -> bool:
-    """Whether a snapshot of this name was taken while a span was recorded."""
+    """Return whether the time in a snapshot ID falls within the span."""
     try:
         return span.since <= SnapshotId.parse(name).taken_at <= span.until
     except ValueError:

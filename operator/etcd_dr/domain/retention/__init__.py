@@ -1,1 +1,1 @@
-"""Rules for keeping, deleting and undeleting snapshots together with their change log."""
+"""Rules for keeping, deleting and undeleting snapshots and their change log."""

@@ -10,26 +10,16 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from math import ceil
-from typing import TYPE_CHECKING
 
 from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.text import count, plain, size
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.retention.policy import RetentionPolicy
 
 EXPIRES = "store.lifecycle_expires"
 ARCHIVES = "store.lifecycle_archives"
 UNKNOWN = "store.lifecycle_unknown"
 
 _DAY = timedelta(days=1)
-_PERIODS = {
-    "keep_hourly": timedelta(hours=1),
-    "keep_daily": _DAY,
-    "keep_weekly": timedelta(weeks=1),
-    "keep_monthly": timedelta(days=365) / 12,
-    "keep_yearly": timedelta(days=365),
-}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,7 +34,7 @@ class LifecycleAction:
     after_days: int | None = None
     from_date: datetime | None = None
     archive_class: str | None = None
-    """None for an expiration."""
+    """The target storage class of a transition, or None for an expiration."""
     larger_than_bytes: int | None = None
     smaller_than_bytes: int | None = None
 
@@ -71,7 +61,7 @@ class RetainedObjects:
     name: str
     folder: str
     max_age: timedelta | None
-    """None if there is no age limit."""
+    """How long the objects are kept, or None if there is no age limit."""
     reason: str
     """A clause that names the setting, such as "retention.keep_daily keeps them for up to 30 days"."""
 
@@ -112,8 +102,15 @@ def retained_changes(layout: ClusterLayout, keep: timedelta) -> RetainedObjects:
 
 def _max_ages(policy: RetentionPolicy, interval: timedelta | None) -> Iterator[tuple[str, timedelta]]:
     """Yield each setting with the age of the oldest snapshot that it keeps, just before the next scheduled one."""
-    for setting, period in _PERIODS.items():
-        if number := getattr(policy, setting):
+    rules = (
+        ("keep_hourly", policy.keep_hourly, timedelta(hours=1)),
+        ("keep_daily", policy.keep_daily, _DAY),
+        ("keep_weekly", policy.keep_weekly, timedelta(weeks=1)),
+        ("keep_monthly", policy.keep_monthly, timedelta(days=365) / 12),
+        ("keep_yearly", policy.keep_yearly, timedelta(days=365)),
+    )
+    for setting, number, period in rules:
+        if number:
             gap = interval or period
             yield setting, (number - 1) * max(period, gap) + gap
     if policy.keep_within is not None:

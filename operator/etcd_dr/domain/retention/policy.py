@@ -1,42 +1,33 @@
-"""Which snapshots stay and which may go: a decision for each, with all of its reasons.
+"""Decides which snapshots to keep, and records the reasons. The design follows restic's `ApplyPolicy`.
 
-What is never removed, whatever the policy says:
-- the newest proven snapshot, and the newest `min_restore_points` proven ones;
-- anything newer than the newest proven one: until a newer one is proven its worth is not known. Where nothing
-  is proven, nothing goes;
-- the one whose drill passed last, the one that was drilled all the way last, and the encrypted one that was opened
-  last: they are the proof that a recovery works, and it is recorded nowhere else;
-- a pinned snapshot, and one whose manifest names another cluster than its place;
-- one taken in the future: a clock was wrong, and neither its age nor its order can be believed. It stands for no
-  bucket and protects nothing else;
-- an imported one of which only the date of its file is known, where the revision of an older one shows that this date
-  is a copy's. It stands for no bucket either;
-- one with a higher revision than the newest proven one of the same etcd cluster, although it says that it is older:
-  the clock was behind when it was taken;
-- the last proven one before the cluster began anew without its data, and the first one after, which shows it
-  (domain/snapshots/new_beginning.py). As long as the new cluster does not count, its snapshots are no restore points:
-  the policy keeps as many of them beside the others.
+These snapshots are kept regardless of the policy:
 
-What a policy keeps: the newest snapshots (`last`), the newest of each hour, day, week (ISO), month and year in the
-policy's time zone, newest buckets first, and everything `within` a duration. An empty policy keeps everything.
-- Only proven snapshots count. A bucket is represented by its newest proven snapshot; where it has none, by its newest
-  unproven one, else by its newest damaged one, and then it does not use up the number. So a row of failed or
-  half-done snapshots never displaces good ones, and a damaged one goes when a good one stands in for it.
-- Durations count back from the newest proven snapshot, not from now: when nothing new arrives, because the cluster
-  is down or the operator is, the history does not melt away.
-- Nothing depends on the present time except what "the future" is, so a wrong clock here cannot remove anything either.
-- A store that holds as many as are kept, and not one more, would never take another one. So where a new one has no
-  room, the counted rules count it already: each gives up one at most, however often that is tried.
+- The newest `min_restore_points` verified snapshots, and at least one.
+- Every snapshot newer than the newest verified one. If none is verified, nothing is removed.
+- The snapshots used by the last successful drill, the last complete drill and the last decryption. Their records are
+  the only evidence that a recovery works.
+- Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
+- Snapshots that are dated in the future, and misdated imports. They do not count toward any rule.
+- Snapshots that appear older than the newest verified one but have a higher revision in the same etcd cluster, which
+  indicates a slow clock.
+- The verified snapshots immediately before and after a `ClusterReset`. Until the reset is resolved, the policy is
+  applied separately to the snapshots of the new cluster.
+- Snapshots that the change log needs (`domain/changes/retention.py`).
 
-Where signers are trusted by name, what none of them signed (`Catalogue.unsigned`) decides nothing about what they
-signed. It is counted together with these only to say how long it stays itself, by the same rules; what keeps it by its
-own word alone, such as a date to come, does so for LONGEST_CLAIM. So nobody makes retention remove a good snapshot by
-putting others beside it.
+The policy keeps the last N snapshots, one snapshot per hour, day, ISO week, month and year in its time zone, and all
+snapshots within a duration. An empty policy keeps everything.
 
-Where changes are recorded, the snapshots stay that the log of changes needs, too (`changes/retention.py`).
+- Each period keeps its newest verified snapshot, or else its newest unverified one, or else its newest damaged one.
+  Only verified snapshots count toward the limit, so a series of failures never displaces good snapshots.
+- Durations count back from the newest verified snapshot. The current time is used only to detect future dates, so
+  neither an outage nor a wrong clock causes deletions.
+- If the store is too full for a new snapshot, the rules count that snapshot in advance. Each count-based rule then
+  releases at most one snapshot, even after repeated attempts.
 
-`decide_retention` is pure and idempotent: applied to what it kept, it removes nothing more; a larger policy never
-removes more. Entries that could not be read are no part of it and are never touched. Idea: restic's ApplyPolicy.
+Snapshots without a trusted signature never affect the decisions about trusted ones, so an attacker cannot evict a good
+snapshot by adding others. Their own retention is decided by applying the same rules to all snapshots together.
+
+`decide_retention` is pure and idempotent, and a larger policy never removes more. Unreadable entries are never removed.
 """
 
 from __future__ import annotations
@@ -57,13 +48,16 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import duration, is_ahead
 
 LONGEST_CLAIM = timedelta(days=400)
-"""How much older than the newest proven one an unsigned snapshot gets by what it says of itself."""
+"""The maximum age up to which an unsigned snapshot is protected by its own metadata, such as a drill result.
+
+The age is measured from the newest verified snapshot.
+"""
 _DAY = timedelta(days=1)
 _HORIZON_DAYS = 3700
 
 
 class ReasonCode(StrEnum):
-    """Why a snapshot stays or goes. The first group keeps, the second one removes."""
+    """The reason for a retention decision. All codes except `remove.*` keep the snapshot."""
 
     EVERYTHING = "policy.empty"
     NOTHING_PROVEN = "safety.nothing_proven"
@@ -98,7 +92,7 @@ _CLAIMED = (ReasonCode.FUTURE, ReasonCode.MISDATED, ReasonCode.CLOCK_BEHIND, Rea
 
 @dataclass(frozen=True, slots=True)
 class KeepReason:
-    """One reason; `detail` is a phrase for people."""
+    """A reason to keep or remove a snapshot, with a human-readable explanation."""
 
     code: ReasonCode
     detail: str
@@ -113,9 +107,10 @@ _BucketOf = Callable[[Snapshot], str]
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """How much is kept. Counts of 0 and None switch a rule off; with all of them off everything is kept.
+    """How many snapshots to keep.
 
-    `min_restore_points` (at least 1) is how many of the newest proven snapshots stay in any case.
+    A value of 0 or None disables a rule. If all rules are disabled, every snapshot is kept. The newest
+    `min_restore_points` verified snapshots, and at least one, are always kept.
     """
 
     keep_last: int = 0
@@ -135,7 +130,7 @@ class RetentionPolicy:
 
 @dataclass(frozen=True, slots=True)
 class RetentionDecision:
-    """What happens to one snapshot, and every reason for it."""
+    """Whether a snapshot is kept, with all reasons for the decision."""
 
     snapshot: Snapshot
     is_kept: bool
@@ -148,7 +143,7 @@ class RetentionDecision:
 
 @dataclass(frozen=True, slots=True)
 class RetentionPlan:
-    """A decision for every readable snapshot, oldest first. `unreadable` entries are left alone, and listed."""
+    """A decision for every readable snapshot, oldest first. Unreadable entries are only reported."""
 
     cluster: str
     decisions: tuple[RetentionDecision, ...]
@@ -160,32 +155,35 @@ class RetentionPlan:
 
     @property
     def removed(self) -> tuple[RetentionDecision, ...]:
-        """Those to be removed, oldest first."""
         return tuple(decision for decision in self.decisions if not decision.is_kept)
 
     @property
     def kept_bases(self) -> tuple[Snapshot, ...]:
-        """Those that stay and that the log of changes can be put behind, oldest first; their dates can be believed."""
+        """The retained snapshots that have reliable dates and can be a base for the change log, oldest first."""
         return tuple(
-            each.snapshot
-            for each in self.kept
-            if is_usable_base(each.snapshot) and not {reason.code for reason in each.reasons} & _MISPLACED
+            decision.snapshot
+            for decision in self.kept
+            if is_usable_base(decision.snapshot) and not {reason.code for reason in decision.reasons} & _MISPLACED
         )
 
     @property
     def freed_bytes(self) -> int:
-        """The stored size of what is to be removed, with its companions."""
+        """The stored size of the snapshots to remove, including their companion files."""
         return sum(decision.snapshot.stored_bytes for decision in self.removed)
 
     def freeing(self, size_bytes: int) -> RetentionPlan:
-        """Return the plan with as many of its removals as make so much room, the oldest first."""
+        """Return a plan that removes only as many snapshots as needed to free `size_bytes`, oldest first."""
         enough = KeepReason(ReasonCode.ENOUGH_ROOM, "enough space is freed by removing older snapshots")
         decisions = []
         freed = 0
-        for each in self.decisions:
-            goes = not each.is_kept and freed < size_bytes
-            decisions.append(each if goes or each.is_kept else _decision(each.snapshot, [enough]))
-            freed += each.snapshot.stored_bytes if goes else 0
+        for decision in self.decisions:
+            if decision.is_kept:
+                decisions.append(decision)
+            elif freed < size_bytes:
+                decisions.append(decision)
+                freed += decision.snapshot.stored_bytes
+            else:
+                decisions.append(_decision(decision.snapshot, [enough]))
         return replace(self, decisions=tuple(decisions))
 
 
@@ -197,44 +195,52 @@ def decide_retention(
     changes: KeptLog | None = None,
     one_is_coming: bool = False,
 ) -> RetentionPlan:
-    """Return the plan for a catalogue. `now` is aware and only decides what lies in the future; `changes` is the log
-    that needs snapshots, None: none is recorded.
+    """Apply a retention policy to a catalog.
 
-    `one_is_coming`: a snapshot is to be taken now that has no room. What the policy gives up for it goes beforehand.
+    If `changes` is given, the base snapshots of that change log are also kept. `reserve_for_next` applies the policy as
+    if a new snapshot had been taken at `now`, to free space for it in a full store.
     """
+    # During an unresolved cluster reset, the snapshots with and without the original data are evaluated separately.
+    # The next snapshot belongs to the group of the cluster that is running now.
+    next_has_data = catalogue.new_beginning is None
     decisions = []
-    shows = {}
-    for counts in (True, False):  # the next one is of what serves now
+    for has_data in (True, False):
         decisions += _decisions(
-            [each for each in catalogue.snapshots if catalogue.counts(each) is counts],
+            [snapshot for snapshot in catalogue.snapshots if catalogue.counts(snapshot) is has_data],
             policy,
             cluster=catalogue.cluster,
             now=now,
             changes=changes,
-            one_is_coming=one_is_coming and counts is (catalogue.new_beginning is None),
+            one_is_coming=one_is_coming and has_data is next_has_data,
         )
-    for begun in find_new_beginnings(catalogue.snapshots):
-        shows[begun.last.summary.id] = "last snapshot before the cluster was bootstrapped again with empty data"
-        shows[begun.first.summary.id] = "first snapshot after the cluster was bootstrapped again with empty data"
-    decisions = [_also_kept(each, shows.get(each.snapshot.summary.id)) for each in decisions]
+
+    details = {}
+    for reset in find_new_beginnings(catalogue.snapshots):
+        details[reset.last.summary.id] = "last snapshot before the cluster was bootstrapped again with empty data"
+        details[reset.first.summary.id] = "first snapshot after the cluster was bootstrapped again with empty data"
+    decisions = [_also_kept(decision, details.get(decision.snapshot.summary.id)) for decision in decisions]
+
     if catalogue.unsigned:
-        unsigned = {each.summary.id for each in catalogue.unsigned}
-        together = _decisions(catalogue.everything, policy, cluster=catalogue.cluster, now=now)
+        unsigned_ids = {snapshot.summary.id for snapshot in catalogue.unsigned}
+        combined = _decisions(catalogue.everything, policy, cluster=catalogue.cluster, now=now)
         newest = catalogue.newest_proven
-        decisions += [_without_claims(each, newest) for each in together if each.snapshot.summary.id in unsigned]
-    decisions.sort(key=lambda each: each.snapshot.order)
+        decisions += [
+            _without_claims(decision, newest) for decision in combined if decision.snapshot.summary.id in unsigned_ids
+        ]
+
+    decisions.sort(key=lambda decision: decision.snapshot.order)
     return RetentionPlan(cluster=catalogue.cluster, decisions=tuple(decisions), unreadable=catalogue.unreadable)
 
 
-def _also_kept(decision: RetentionDecision, why: str | None) -> RetentionDecision:
-    """Return the decision with one more reason to keep the snapshot; None: there is none."""
-    if not why:
+def _also_kept(decision: RetentionDecision, detail: str | None) -> RetentionDecision:
+    """Keep the snapshot because of a cluster reset, unless `detail` is None."""
+    if not detail:
         return decision
-    return _decision(decision.snapshot, [KeepReason(ReasonCode.NEW_BEGINNING, why), *decision.reasons])
+    return _decision(decision.snapshot, [KeepReason(ReasonCode.NEW_BEGINNING, detail), *decision.reasons])
 
 
 def _decisions(
-    found: Iterable[Snapshot],
+    group: Iterable[Snapshot],
     policy: RetentionPolicy,
     *,
     cluster: str,
@@ -242,29 +248,29 @@ def _decisions(
     changes: KeptLog | None = None,
     one_is_coming: bool = False,
 ) -> list[RetentionDecision]:
-    """Decide about these snapshots by one another, oldest first."""
-    snapshots = sorted(found, key=lambda s: s.order, reverse=True)
+    """Apply the policy to one group of snapshots, and return the decisions oldest first."""
+    snapshots = sorted(group, key=lambda snapshot: snapshot.order, reverse=True)
     reasons: dict[str, list[KeepReason]] = {snapshot.summary.id: [] for snapshot in snapshots}
-    judged = []
-    shown_by = misdated(snapshots)
+    eligible = []
+    conflicts = misdated(snapshots)
     for snapshot in snapshots:
-        peculiar = list(_peculiarities(snapshot, cluster=cluster, now=now))
-        if other := shown_by.get(snapshot.summary.id):
-            peculiar.append(
+        exemptions = list(_peculiarities(snapshot, cluster=cluster, now=now))
+        if other := conflicts.get(snapshot.summary.id):
+            exemptions.append(
                 KeepReason(
                     ReasonCode.MISDATED,
                     f"unreliable timestamp: the file's modification time conflicts with snapshot {other.id}",
                 )
             )
-        reasons[snapshot.summary.id] += peculiar
-        if not any(reason.code is not ReasonCode.PINNED for reason in peculiar):
-            judged.append(snapshot)
-    newest = next((snapshot for snapshot in judged if snapshot.is_proven), None)
-    coming = (_as_if_taken(newest, now),) if one_is_coming and newest is not None else ()
-    rules = [*_safety_rules(judged, policy), *_policy_rules(judged, policy, coming=coming)]
+        reasons[snapshot.summary.id] += exemptions
+        if all(reason.code is ReasonCode.PINNED for reason in exemptions):
+            eligible.append(snapshot)
+    newest = next((snapshot for snapshot in eligible if snapshot.is_proven), None)
+    simulated = (_as_if_taken(newest, now),) if one_is_coming and newest is not None else ()
+    rules = [*_safety_rules(eligible, policy), *_policy_rules(eligible, policy, coming=simulated)]
     if changes is not None and changes.log.spans:
-        rules.append(_needed_by(changes, judged, policy))
-    for snapshot in judged:
+        rules.append(_needed_by(changes, eligible, policy))
+    for snapshot in eligible:
         reasons[snapshot.summary.id] += [reason for rule in rules if (reason := rule(snapshot))]
     return [_decision(snapshot, reasons[snapshot.summary.id]) for snapshot in reversed(snapshots)]
 
@@ -275,23 +281,22 @@ def _decision(snapshot: Snapshot, reasons: Sequence[KeepReason]) -> RetentionDec
 
 
 def _without_claims(decision: RetentionDecision, newest: Snapshot | None) -> RetentionDecision:
-    """Return the decision about an unsigned snapshot without what it says of itself, once that has
-    kept it for long enough."""
+    """Drop the reasons that rely on an unsigned snapshot's own metadata after `MAX_UNSIGNED_PROTECTION`."""
     if not decision.is_kept or newest is None or newest.taken_at - decision.snapshot.taken_at <= LONGEST_CLAIM:
         return decision
     reasons = [reason for reason in decision.reasons if reason.code not in _CLAIMED]
-    outlived = KeepReason(
+    expired = KeepReason(
         ReasonCode.BEYOND,
         f"unsigned snapshot is more than {LONGEST_CLAIM.days} days older than the newest verified snapshot",
     )
-    return _decision(decision.snapshot, reasons or [outlived])
+    return _decision(decision.snapshot, reasons or [expired])
 
 
 def _peculiarities(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterator[KeepReason]:
-    """Yield what takes one snapshot out of the policy's reach, whatever else there is."""
+    """Yield the reasons to keep a snapshot that depend on neither the policy nor other snapshots."""
     if snapshot.pin is not None:
-        why = f": {snapshot.pin.reason}" if snapshot.pin.reason else ""
-        yield KeepReason(ReasonCode.PINNED, f"pinned by {snapshot.pin.by}{why}")
+        detail = f": {snapshot.pin.reason}" if snapshot.pin.reason else ""
+        yield KeepReason(ReasonCode.PINNED, f"pinned by {snapshot.pin.by}{detail}")
     if snapshot.summary.cluster != cluster:
         yield KeepReason(ReasonCode.OTHER_CLUSTER, f"the manifest belongs to cluster {snapshot.summary.cluster!r}")
     if is_ahead(snapshot.summary.taken_at, now=now):
@@ -301,85 +306,92 @@ def _peculiarities(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterat
         )
 
 
-def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterator[_Rule]:
-    """Yield the rules that protect what a recovery would use. `judged` is newest first."""
-    proven = [snapshot for snapshot in judged if snapshot.is_proven]
-    if not proven:
+def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iterator[_Rule]:
+    """Yield the rules that protect the snapshots that a recovery would use. `eligible` is ordered newest first."""
+    verified = [snapshot for snapshot in eligible if snapshot.is_proven]
+    if not verified:
         yield lambda _: KeepReason(ReasonCode.NOTHING_PROVEN, "no snapshot is verified, so all snapshots are kept")
         return
-    newest = proven[0]
-    spared = {
-        snapshot.summary.id: place for place, snapshot in enumerate(proven[: max(policy.min_restore_points, 1)], 1)
+    newest = verified[0]
+    protected = {
+        snapshot.summary.id: rank for rank, snapshot in enumerate(verified[: max(policy.min_restore_points, 1)], 1)
     }
 
     def restore_point(snapshot: Snapshot) -> KeepReason | None:
         if snapshot.summary.id == newest.summary.id:
             return KeepReason(ReasonCode.NEWEST_PROVEN, "newest verified snapshot")
-        place = spared.get(snapshot.summary.id)
-        return (
-            KeepReason(ReasonCode.RESTORE_POINT, f"verified restore point ({place} of {len(spared)})")
-            if place
-            else None
-        )
+        rank = protected.get(snapshot.summary.id)
+        if not rank:
+            return None
+        return KeepReason(ReasonCode.RESTORE_POINT, f"verified restore point ({rank} of {len(protected)})")
 
-    def unproven_gap(snapshot: Snapshot) -> KeepReason | None:
+    def newer_than_verified(snapshot: Snapshot) -> KeepReason | None:
         if snapshot.order <= newest.order:
             return None
         return KeepReason(ReasonCode.UNPROVEN_GAP, f"newer than the newest verified snapshot, {newest.summary.id}")
 
-    def clock_behind(snapshot: Snapshot) -> KeepReason | None:
-        mine = snapshot.summary
-        theirs = newest.summary
-        if mine.cluster_id is None or mine.cluster_id != theirs.cluster_id:
+    def slow_clock(snapshot: Snapshot) -> KeepReason | None:
+        summary = snapshot.summary
+        newest_summary = newest.summary
+        if summary.cluster_id is None or summary.cluster_id != newest_summary.cluster_id:
             return None
-        if mine.revision <= theirs.revision or snapshot.order > newest.order:
+        if summary.revision <= newest_summary.revision or snapshot.order > newest.order:
             return None
         return KeepReason(
             ReasonCode.CLOCK_BEHIND,
-            f"possible clock error: has a higher revision ({mine.revision}) than the newest verified snapshot",
+            f"possible clock error: has a higher revision ({summary.revision}) than the newest verified snapshot",
         )
 
-    yield from (restore_point, unproven_gap, clock_behind, _evidence(judged))
+    yield from (restore_point, newer_than_verified, slow_clock, _evidence(eligible))
 
 
-def _evidence(judged: Sequence[Snapshot]) -> _Rule:
-    """Keep what shows that a recovery works; what failed since shows nothing."""
-    sound = [snapshot for snapshot in judged if not snapshot.is_damaged]
-    drills = [(s, p) for s in sound if (p := s.drill) is not None and p.passed]
-    opened = [(at, s) for s in sound if s.summary.is_encrypted and (at := s.opened_at) is not None]
-    found = {
-        "used by the latest successful drill": [(p.at, s) for s, p in drills],
-        "used by the latest drill that measured an RTO": [
-            (p.at, s) for s, p in drills if p.drill and p.drill.rto_seconds
-        ],
-        "last snapshot that was successfully decrypted": opened,
+def _evidence(eligible: Sequence[Snapshot]) -> _Rule:
+    """Return a rule that keeps the undamaged snapshots that were most recently drilled or decrypted."""
+    drilled = []
+    measured = []
+    decrypted = []
+    for snapshot in eligible:
+        if snapshot.is_damaged:
+            continue
+        verification = snapshot.drill
+        if verification is not None and verification.passed:
+            drilled.append((verification.at, snapshot))
+            if verification.drill and verification.drill.rto_seconds:
+                measured.append((verification.at, snapshot))
+        if snapshot.summary.is_encrypted and snapshot.opened_at is not None:
+            decrypted.append((snapshot.opened_at, snapshot))
+
+    candidates = {
+        "used by the latest successful drill": drilled,
+        "used by the latest drill that measured an RTO": measured,
+        "last snapshot that was successfully decrypted": decrypted,
     }
-    shows: dict[str, str] = {}
-    for what, dated in found.items():
+    details: dict[str, str] = {}
+    for detail, dated in candidates.items():
         if dated:
             _, snapshot = max(dated, key=lambda pair: (pair[0], pair[1].order))
-            shows.setdefault(snapshot.summary.id, what)
+            details.setdefault(snapshot.summary.id, detail)
 
     def evidence(snapshot: Snapshot) -> KeepReason | None:
-        what = shows.get(snapshot.summary.id)
-        return KeepReason(ReasonCode.EVIDENCE, what) if what else None
+        detail = details.get(snapshot.summary.id)
+        return KeepReason(ReasonCode.EVIDENCE, detail) if detail else None
 
     return evidence
 
 
-def _needed_by(changes: KeptLog, judged: Sequence[Snapshot], policy: RetentionPolicy) -> _Rule:
-    """Keep what the log of changes is put behind."""
-    needed = bases_to_keep(changes, judged[::-1], time_zone=policy.time_zone)
+def _needed_by(changes: KeptLog, eligible: Sequence[Snapshot], policy: RetentionPolicy) -> _Rule:
+    """Return a rule that keeps the snapshots that the change log needs."""
+    needed = bases_to_keep(changes, eligible[::-1], time_zone=policy.time_zone)
 
     def base(snapshot: Snapshot) -> KeepReason | None:
-        what = needed.get(snapshot.summary.id)
-        return KeepReason(ReasonCode.CHANGES, what) if what else None
+        detail = needed.get(snapshot.summary.id)
+        return KeepReason(ReasonCode.CHANGES, detail) if detail else None
 
     return base
 
 
 def _policy_rules(
-    judged: Sequence[Snapshot], policy: RetentionPolicy, *, coming: tuple[Snapshot, ...] = ()
+    eligible: Sequence[Snapshot], policy: RetentionPolicy, *, coming: tuple[Snapshot, ...] = ()
 ) -> Iterator[_Rule]:
     if policy.is_empty:
         yield lambda _: KeepReason(
@@ -388,9 +400,9 @@ def _policy_rules(
         return
     for counted in _counted_rules(policy):
         if counted.count:
-            yield counted.over([*coming, *judged])
+            yield counted.over([*coming, *eligible])
     if policy.keep_within is not None:
-        yield _within([*coming, *judged], policy.keep_within)
+        yield _within([*coming, *eligible], policy.keep_within)
 
 
 def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
@@ -399,7 +411,7 @@ def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
 
     return (
         _CountedRule(ReasonCode.LAST, policy.keep_last, lambda snapshot: snapshot.summary.id),
-        # With its offset, because the hour that a clock change repeats is two hours.
+        # The UTC offset distinguishes the two occurrences of the hour that repeats when daylight saving time ends.
         _CountedRule(ReasonCode.HOURLY, policy.keep_hourly, local("%Y-%m-%d %H:00 %z")),
         _CountedRule(ReasonCode.DAILY, policy.keep_daily, local("%Y-%m-%d")),
         _CountedRule(ReasonCode.WEEKLY, policy.keep_weekly, local("%G-W%V")),
@@ -410,16 +422,16 @@ def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
 
 @dataclass(frozen=True, slots=True)
 class _CountedRule:
-    """Keep the best snapshot of each of the newest buckets, until `count` of them are proven."""
+    """Keeps the best snapshot of each period, newest first, until it has kept `count` verified snapshots."""
 
     code: ReasonCode
     count: int
     bucket_of: _BucketOf
 
     def over(self, judged: Sequence[Snapshot]) -> _Rule:
-        """Return the rule for these snapshots, which are newest first."""
+        """Return the rule for the given snapshots, which must be ordered newest first."""
         kept: dict[str, KeepReason] = {}
-        stands_for: dict[str, str] = {}
+        representatives: dict[str, str] = {}
         counted = 0
         for bucket, group in groupby(judged, key=self.bucket_of):
             if counted == self.count:
@@ -428,21 +440,24 @@ class _CountedRule:
             best = min(members, key=_worth)
             counted += best.is_proven
             kept[best.summary.id] = self._keeping(best, bucket, counted)
-            stands_for |= {snapshot.summary.id: best.summary.id for snapshot in members}
-        return lambda snapshot: kept.get(snapshot.summary.id) or self._removing(stands_for.get(snapshot.summary.id))
+            representatives |= {snapshot.summary.id: best.summary.id for snapshot in members}
+        return lambda snapshot: (
+            kept.get(snapshot.summary.id) or self._removing(representatives.get(snapshot.summary.id))
+        )
 
     @property
     def _word(self) -> str:
         return self.code.removeprefix("keep.")
 
     def _keeping(self, best: Snapshot, bucket: str, counted: int) -> KeepReason:
-        what = self._word if self.code is ReasonCode.LAST else f"{self._word} {bucket}"
-        note = (
-            f"{counted} of {self.count}"
-            if best.is_proven
-            else f"{'damaged' if best.is_damaged else 'not verified'}, not counted"
-        )
-        return KeepReason(self.code, f"{what} ({note})")
+        label = self._word if self.code is ReasonCode.LAST else f"{self._word} {bucket}"
+        if best.is_proven:
+            note = f"{counted} of {self.count}"
+        elif best.is_damaged:
+            note = "damaged, not counted"
+        else:
+            note = "not verified, not counted"
+        return KeepReason(self.code, f"{label} ({note})")
 
     def _removing(self, representative: str | None) -> KeepReason:
         if representative is None:
@@ -450,8 +465,8 @@ class _CountedRule:
         return KeepReason(ReasonCode.REPRESENTED, f"{self._word}: period already covered by {representative}")
 
 
-def _within(judged: Sequence[Snapshot], length: timedelta) -> _Rule:
-    newest = next((s.taken_at for s in judged if s.is_proven), None)
+def _within(eligible: Sequence[Snapshot], length: timedelta) -> _Rule:
+    newest = next((snapshot.taken_at for snapshot in eligible if snapshot.is_proven), None)
 
     def rule(snapshot: Snapshot) -> KeepReason:
         if newest is None or snapshot.taken_at >= newest - length:
@@ -464,13 +479,18 @@ def _within(judged: Sequence[Snapshot], length: timedelta) -> _Rule:
 
 
 def _worth(snapshot: Snapshot) -> int:
-    """Order a bucket: proven, unproven, damaged; the newest first among equals, because `min` takes the first."""
-    return 0 if snapshot.is_proven else 2 if snapshot.is_damaged else 1
+    """Rank verified snapshots first and damaged snapshots last. On a tie, `min` picks the first, newest snapshot."""
+    if snapshot.is_proven:
+        return 0
+    return 2 if snapshot.is_damaged else 1
 
 
 @dataclass(frozen=True, slots=True)
 class Stay:
-    """`until`: the day on which about the last one goes; None: none goes in ten years, because of what `why` says."""
+    """The approximate date on which the last of a set of snapshots will be removed.
+
+    If one of them is kept for more than ten years, `until` is None and `reason` explains why.
+    """
 
     until: datetime | None
     why: str = ""
@@ -490,44 +510,51 @@ def expected_stay(
     interval: timedelta | None,
     changes: KeptLog | None = None,
 ) -> Stay | None:
-    """Return how long the last of these snapshots stays, if the schedule goes on: by then the key
-    that they need may go.
+    """Predict when retention will remove the last of the given snapshots, so that their key can be discarded.
 
-    `interval` is the time between two snapshots, `changes` the log that needs some of them. None where it cannot be
-    said: there is no schedule or no proven snapshot, or the policy is not known.
-
-    `decide_retention` is asked about the catalogue as it will be. Snapshots to come are proven and never drilled, so
-    one that shows that a recovery works stays until a newer one was drilled, as it would.
+    The forecast simulates a new verified snapshot every `interval`. It does not simulate drills, so the last drilled
+    snapshot is kept indefinitely. Returns None if there is no schedule, policy or verified snapshot.
     """
     newest = catalogue.newest_proven
     if newest is None or policy is None or not interval:
         return None
-    catalogue = replace(catalogue, unsigned=())  # they decide nothing about the others
-    present = tuple(each.snapshot for each in decide_retention(catalogue, policy, now=now, changes=changes).kept)
+    catalogue = replace(catalogue, unsigned=())  # Unsigned snapshots do not affect the others.
+    present = tuple(
+        decision.snapshot for decision in decide_retention(catalogue, policy, now=now, changes=changes).kept
+    )
 
-    def plan(days: int) -> RetentionPlan:
+    def plan_after(days: int) -> RetentionPlan:
         then = now + days * _DAY
-        coming = (_as_if_taken(newest, at) for at in _moments(policy, now=now, then=then, interval=interval))
-        return decide_retention(replace(catalogue, snapshots=(*present, *coming)), policy, now=then, changes=changes)
+        simulated = (_as_if_taken(newest, at) for at in _moments(policy, now=now, then=then, interval=interval))
+        return decide_retention(replace(catalogue, snapshots=(*present, *simulated)), policy, now=then, changes=changes)
 
-    def last(days: int) -> str:
-        """Return why the last one that is left then is kept; empty: none is."""
-        reasons = [f"{each.id}: {each.reasons[0]}" for each in plan(days).kept if each.snapshot.summary.id in ids]
+    def keep_reason_after(days: int) -> str:
+        """Return why one of the snapshots is still kept after `days`, or an empty string if all are removed."""
+        reasons = [
+            f"{decision.id}: {decision.reasons[0]}"
+            for decision in plan_after(days).kept
+            if decision.snapshot.summary.id in ids
+        ]
         return reasons[-1] if reasons else ""
 
-    if why := last(_HORIZON_DAYS):
-        return Stay(None, why)
+    if detail := keep_reason_after(_HORIZON_DAYS):
+        return Stay(None, detail)
     low = 0
     high = _HORIZON_DAYS
     while high - low > 1:
         middle = (low + high) // 2
-        low, high = (middle, high) if last(middle) else (low, middle)
+        if keep_reason_after(middle):
+            low = middle
+        else:
+            high = middle
     return Stay(now + high * _DAY)
 
 
 def _moments(policy: RetentionPolicy, *, now: datetime, then: datetime, interval: timedelta) -> Iterator[datetime]:
-    """Yield as many moments as decide: each day until the present month has ended, the end of the year, and for each
-    rule of the policy those that it counts, back from `then`."""
+    """Yield only those future snapshot times that can affect retention at the time `then`.
+
+    These are the next 31 days, the end of the year, and the times that each rule counts back from `then`.
+    """
     rules = (
         (interval, max(policy.keep_last, policy.min_restore_points)),
         (timedelta(hours=1), policy.keep_hourly),
@@ -536,14 +563,14 @@ def _moments(policy: RetentionPolicy, *, now: datetime, then: datetime, interval
         (28 * _DAY, policy.keep_monthly * 31 // 28),
         (365 * _DAY, policy.keep_yearly),
     )
-    counted = (then - number * max(step, interval) for step, most in rules for number in range(most + 1))
-    ends = (now + number * max(_DAY, interval) for number in range(1, 32))
-    year = now.replace(month=12, day=31, hour=12)
-    yield from sorted({at.replace(microsecond=0) for at in (*counted, *ends, year) if now < at <= then})
+    counted = (then - number * max(step, interval) for step, limit in rules for number in range(limit + 1))
+    next_days = (now + number * max(_DAY, interval) for number in range(1, 32))
+    year_end = now.replace(month=12, day=31, hour=12)
+    yield from sorted({at.replace(microsecond=0) for at in (*counted, *next_days, year_end) if now < at <= then})
 
 
-def _as_if_taken(like: Snapshot, at: datetime) -> Snapshot:
-    """Return a proven snapshot as if it had been taken at another time, and never drilled."""
-    proofs = tuple(like.newest_proofs[level] for level in (ProofLevel.STORED, ProofLevel.INTACT))
-    manifest = like.manifest.replace(id=str(SnapshotId.create(at, "0" * 12)), taken_at=at, finished_at=at)
-    return Snapshot.of(manifest, proofs)
+def _as_if_taken(template: Snapshot, at: datetime) -> Snapshot:
+    """Return a simulated snapshot taken at the given time. It is verified but has not been drilled."""
+    verifications = tuple(template.newest_proofs[level] for level in (ProofLevel.STORED, ProofLevel.INTACT))
+    manifest = template.manifest.replace(id=str(SnapshotId.create(at, "0" * 12)), taken_at=at, finished_at=at)
+    return Snapshot.of(manifest, verifications)

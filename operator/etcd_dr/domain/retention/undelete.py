@@ -1,8 +1,8 @@
 """Chooses the hidden objects that `snapshot undelete` restores.
 
-In a versioned bucket without Object Lock, etcd-dr's own deletions also leave delete markers. Those must stay: removed
-snapshots, discarded uploads, removed pins, pruned change log segments, slot claims and released recovery locks. Only
-snapshots have removal records, so the other objects are told apart by their name and by the time of their marker.
+In a versioned bucket without Object Lock, etcd-dr's own deletions also leave delete markers. These objects must stay
+deleted: removed snapshots, discarded uploads, removed pins, pruned change log segments, slot claims and released
+recovery locks. Only snapshots have removal records, so the other objects are identified by name and deletion time.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
 _FOLDER_DELETION_TIME = timedelta(minutes=1)
 """The time that a recursive delete can take for one snapshot folder."""
 _CLUSTER_DELETION_TIME = timedelta(hours=1)
-"""The same for all objects of a cluster. If a pruned segment is restored by mistake, retention removes it again."""
+"""The time that a recursive delete can take for all objects of a cluster.
+
+If a pruned segment is restored by mistake, retention removes it again.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +140,6 @@ def _parse_segments(
 ) -> Iterator[tuple[Segment, HiddenObject]]:
     for hidden in hidden_objects:
         if hidden.key.startswith(layout.changes):
-            stretch, _, name = hidden.key.removeprefix(layout.changes).partition("/")
+            recording_id, _, name = hidden.key.removeprefix(layout.changes).partition("/")
             with suppress(ValueError):
-                yield Segment(SnapshotId.parse(stretch), SegmentName.parse(name), hidden.size_bytes), hidden
+                yield Segment(SnapshotId.parse(recording_id), SegmentName.parse(name), hidden.size_bytes), hidden

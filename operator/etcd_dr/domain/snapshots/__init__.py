@@ -1,1 +1,1 @@
-"""What is known of snapshots, and what follows from it: which are proven, kept, due, or chosen for a recovery."""
+"""Snapshot records, and the rules for scheduling, verifying and selecting snapshots."""

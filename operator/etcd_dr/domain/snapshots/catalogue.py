@@ -1,16 +1,14 @@
-"""The catalogue: the snapshots of a cluster with their proofs and pins, and those that are not there any more.
+"""The catalog of a cluster's snapshots, and the records that track their removal.
 
-- Of a file that was imported without a word about its age, only the file's date is known, and that may be a copy's.
-  Such a snapshot is never newer than one that has a higher revision and a time of its own (`misdated`). Nor is one
-  whose time is still to come: a clock was wrong (domain/text.py).
-- Whoever removes a snapshot leaves a line, `removed/<snapshot id>.json`, before the first object goes. It also keeps
-  what a report of that month has to tell: when the snapshot was taken, and what was proven of it.
-- A signed manifest names the signed snapshots before it, and `newest.json` those that no manifest names yet. One that
-  is named, is not there, and has no signed line has vanished: it was deleted by hand, by a rule of the bucket, by an
-  etcd-dr that signs nothing, or by somebody who should not.
-- Who can write to the store can also put an old `newest.json` back. What was removed with it is then known only to a
-  process that had seen it.
-- The data of a watched snapshot are a file of another tool, which removes its old ones as it likes (`expired`).
+etcd-dr writes `removed/<snapshot id>.json` before it deletes any object of a snapshot. That record preserves the times
+and verification results that reports need.
+
+Each signed manifest refers to the signed snapshots before it, and `newest.json` lists the snapshots that no manifest
+refers to yet. A referenced snapshot has vanished if it is missing and has no signed removal record. The cause can be a
+manual deletion, a lifecycle rule, an etcd-dr instance without a signing key, or an attacker.
+
+Anyone with write access can also roll back `newest.json`. Only a process that has already seen the newer snapshots can
+then detect their deletion.
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import IN_STEP, is_ahead
 
 TIME_LABEL = "import.taken_at"
-"""The label of an imported snapshot that says what told its time."""
+"""The label that records the source of an imported snapshot's timestamp."""
 _ONLY_THE_FILE = ("file", "present")
 
 
@@ -77,54 +75,52 @@ class ClusterMarker(StoredRecord):
 
 
 def misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
-    """Return the snapshots, by id, whose date is not theirs, each with the oldest one that shows it.
+    """Map the ID of each misdated snapshot to the oldest snapshot that contradicts its date.
 
-    Only the date of an imported file was known of them, or, by `now`, their own is still to come; and one that was
-    taken before that date has a higher revision.
+    A date is unreliable if it is after `now`, or if it comes from the modification time of an imported file, which may
+    be a copy. Such a snapshot is misdated if a reliably dated, earlier snapshot has a higher revision.
     """
     ordered = sorted(snapshots, key=attrgetter("order"))
-    doubtful = [s for s in ordered if _is_doubtful(s, now)]
-    if not doubtful:
+    unreliable = [snapshot for snapshot in ordered if _is_doubtful(snapshot, now)]
+    if not unreliable:
         return {}
-    sure = [s for s in ordered if not _is_doubtful(s, now)]
-    highest = list(accumulate((s.summary.revision for s in sure), max))
-    found = {}
-    for snapshot in doubtful:
-        place = bisect_right(highest, snapshot.summary.revision)
-        if place < len(sure) and sure[place].order < snapshot.order:
-            found[snapshot.summary.id] = sure[place]
-    return found
+    reliable = [snapshot for snapshot in ordered if not _is_doubtful(snapshot, now)]
+    highest = list(accumulate((snapshot.summary.revision for snapshot in reliable), max))
+    conflicts = {}
+    for snapshot in unreliable:
+        index = bisect_right(highest, snapshot.summary.revision)
+        if index < len(reliable) and reliable[index].order < snapshot.order:
+            conflicts[snapshot.summary.id] = reliable[index]
+    return conflicts
 
 
 def _is_doubtful(snapshot: Snapshot, now: datetime | None) -> bool:
-    is_wrong = now is not None and is_ahead(snapshot.summary.taken_at, now=now)
-    return is_wrong or snapshot.summary.labels.get(TIME_LABEL) in _ONLY_THE_FILE
+    is_future = now is not None and is_ahead(snapshot.summary.taken_at, now=now)
+    return is_future or snapshot.summary.labels.get(TIME_LABEL) in _ONLY_THE_FILE
 
 
 def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> tuple[Snapshot, ...]:
-    """Return snapshots in order of time; what is misdated goes before the one that shows it."""
+    """Sort snapshots by time. A misdated snapshot is placed before the snapshot that contradicts its date."""
     listed = tuple(snapshots)
-    shown_by = misdated(listed, now=now)
-    if not shown_by:
+    conflicts = misdated(listed, now=now)
+    if not conflicts:
         return tuple(sorted(listed, key=attrgetter("order")))
 
-    def place(snapshot: Snapshot) -> tuple[tuple[datetime, datetime, str], bool, tuple[datetime, datetime, str]]:
-        other = shown_by.get(snapshot.summary.id)
+    def sort_key(snapshot: Snapshot) -> tuple[tuple[datetime, datetime, str], bool, tuple[datetime, datetime, str]]:
+        other = conflicts.get(snapshot.summary.id)
         return (other or snapshot).order, other is None, snapshot.order
 
-    return tuple(sorted(listed, key=place))
+    return tuple(sorted(listed, key=sort_key))
 
 
 def expired(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
-    """Return the watched snapshots, of some in order of time, that the tool which wrote them has
-    removed in its own time.
+    """Return the external backups that their backup tool has rotated out. `snapshots` are ordered oldest first.
 
-    A newer file is there: that the newest one is gone is news. A pinned one is left out, because
-    somebody wanted to keep it.
+    A missing backup counts as expired only if a newer one exists and it is not pinned. Any other loss must be reported.
     """
-    watched = [each for each in snapshots if each.summary.watched is not None]
-    last = max((place for place, each in enumerate(watched) if not each.is_gone), default=0)
-    return tuple(each for each in watched[:last] if each.is_gone and not each.is_pinned)
+    external = [snapshot for snapshot in snapshots if snapshot.summary.watched is not None]
+    last = max((index for index, snapshot in enumerate(external) if not snapshot.is_gone), default=0)
+    return tuple(snapshot for snapshot in external[:last] if snapshot.is_gone and not snapshot.is_pinned)
 
 
 class NewestSnapshots(StoredRecord):
@@ -137,9 +133,9 @@ class NewestSnapshots(StoredRecord):
     snapshots: tuple[EarlierSnapshot, ...]
 
     def followed_by(self, newest: EarlierSnapshot, names: tuple[EarlierSnapshot, ...]) -> NewestSnapshots:
-        """Return it with a snapshot more, whose manifest names these."""
-        known = {newest.id, *(each.id for each in names)}
-        return self.replace(snapshots=(*(s for s in self.snapshots if s.id not in known), newest))
+        """Return a copy that adds `newest` and drops the snapshots that its manifest refers to."""
+        known = {newest.id, *(snapshot.id for snapshot in names)}
+        return self.replace(snapshots=(*(snapshot for snapshot in self.snapshots if snapshot.id not in known), newest))
 
 
 class PastProof(StoredRecord):
@@ -180,7 +176,7 @@ class RemovedSnapshot(StoredRecord):
 
 @dataclass(frozen=True, slots=True)
 class RemovalLine:
-    """A line as it was read, with who vouches for it."""
+    """A removal record with the result of its signature check."""
 
     removed: RemovedSnapshot
     vouching: Vouching
@@ -188,8 +184,10 @@ class RemovalLine:
 
 @dataclass(frozen=True, slots=True)
 class VanishedSnapshot:
-    """A snapshot that was in the store, and that nobody says to have removed. `named_by` is what still names it: a
-    later snapshot, `newest.json`, or the process that had seen it."""
+    """A snapshot that is missing from the store and has no signed removal record.
+
+    `named_by` describes what still refers to it: a later snapshot, `newest.json` or a running process.
+    """
 
     snapshot_id: str
     named_by: str
@@ -197,7 +195,7 @@ class VanishedSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class UnreadableEntry:
-    """A snapshot folder whose manifest does not parse: reported, never silently skipped, never deleted by us."""
+    """A snapshot folder whose manifest cannot be parsed. It is always reported and never deleted automatically."""
 
     name: str
     code: str
@@ -206,7 +204,7 @@ class UnreadableEntry:
 
 @dataclass(frozen=True, slots=True)
 class UncommittedEntry:
-    """A snapshot folder without a manifest: an upload under way, or the remains of one that was cut off."""
+    """A snapshot folder without a manifest, which belongs to a running or interrupted upload."""
 
     name: str
     newest_object_at: datetime
@@ -219,7 +217,7 @@ class UncommittedEntry:
 
 @dataclass(frozen=True, slots=True)
 class RecoveredSnapshot:
-    """A snapshot that a whole cluster came back from, at a time: nothing proves more."""
+    """The snapshot from which a cluster was successfully recovered, and the time of the recovery."""
 
     snapshot_id: str
     at: datetime
@@ -227,12 +225,10 @@ class RecoveredSnapshot:
 
 @dataclass(frozen=True)
 class Catalogue:
-    """The snapshots of one cluster, oldest first, with what else was found in their place.
+    """The snapshots of one cluster, oldest first, and the other entries found in its part of the store.
 
-    `unsigned`: those that nobody vouches for, where signers are trusted by name. They are kept apart, so that no rule
-    takes one for a snapshot of ours; a person may trust one by its id (`trusting`).
-
-    No `slots`: what rules, metrics and pages ask for again and again is worked out once.
+    If trusted signers are configured, snapshots without a trusted signature are listed separately in `unsigned`, so
+    that they are never used by accident. The class has no `slots`, because it caches derived values.
     """
 
     cluster: str
@@ -241,9 +237,9 @@ class Catalogue:
     uncommitted: tuple[UncommittedEntry, ...] = ()
     unsigned: tuple[Snapshot, ...] = ()
     vanished: tuple[VanishedSnapshot, ...] = ()
-    """Those that were there, and that nobody says to have removed; looked for where signers are trusted by name."""
+    """Snapshots that are missing without a removal record. They are detected only if trusted signers are configured."""
     recovered: RecoveredSnapshot | None = None
-    """What the last recovery was made from that ended well; None: none is known, or it was not looked for."""
+    """The snapshot used by the last successful recovery, or None if there is none or it was not looked up."""
     hidden: tuple[HiddenSnapshot, ...] = ()
     """Snapshots that delete markers hide, oldest first."""
     hidden_check_failure: HiddenCheckFailure | None = None
@@ -251,32 +247,37 @@ class Catalogue:
 
     @cached_property
     def everything(self) -> tuple[Snapshot, ...]:
-        """All snapshots, vouched for or not, for those who look, keep or remove."""
+        """Both trusted and unsigned snapshots, for listing, pinning and deletion."""
         return oldest_first((*self.snapshots, *self.unsigned)) if self.unsigned else self.snapshots
 
     @property
     def is_signed_unasked(self) -> bool:
-        """Whether its snapshots are signed, and nobody is named here whose signatures count: a
-        configuration may have lost that."""
-        return any(s.summary.previous and s.vouching.standing is Standing.NOT_ASKED for s in self.snapshots)
+        """Whether snapshots are signed although no trusted signers are configured, which suggests a missing setting."""
+        return any(
+            snapshot.summary.previous and snapshot.vouching.standing is Standing.NOT_ASKED
+            for snapshot in self.snapshots
+        )
 
     @cached_property
     def lost_ids(self) -> frozenset[str]:
-        """The ids of which nothing is left in the store."""
-        there = {each.summary.id for each in self.everything} | {each.name for each in self.unreadable}
-        return frozenset(each.snapshot_id for each in self.vanished) - there
+        """The IDs of the vanished snapshots that do not even have an unsigned or unreadable manifest."""
+        present_ids = {entry.summary.id for entry in self.everything} | {entry.name for entry in self.unreadable}
+        return frozenset(snapshot.snapshot_id for snapshot in self.vanished) - present_ids
 
     def trusting(self, snapshot_ids: Collection[str]) -> Catalogue:
-        """Return it with these snapshots among the others, because a person said so."""
-        trusted = [each for each in self.unsigned if str(each.id) in snapshot_ids]
+        """Return a copy that treats the given unsigned snapshots as trusted."""
+        trusted = [snapshot for snapshot in self.unsigned if str(snapshot.id) in snapshot_ids]
         if not trusted:
             return self
-        rest = tuple(each for each in self.unsigned if str(each.id) not in snapshot_ids)
+        rest = tuple(snapshot for snapshot in self.unsigned if str(snapshot.id) not in snapshot_ids)
         return replace(self, snapshots=oldest_first((*self.snapshots, *trusted)), unsigned=rest)
 
     def pinning(self, snapshot_id: SnapshotId, pin: Pin) -> Catalogue:
-        """Return it with a pin that is not in the store, where the snapshot has none."""
-        pinned = (replace(s, pin=pin) if s.id == snapshot_id and s.pin is None else s for s in self.snapshots)
+        """Return a copy in which the snapshot is pinned in memory only. An existing pin is preserved."""
+        pinned = (
+            replace(snapshot, pin=pin) if snapshot.id == snapshot_id and snapshot.pin is None else snapshot
+            for snapshot in self.snapshots
+        )
         return replace(self, snapshots=tuple(pinned))
 
     @property
@@ -285,7 +286,7 @@ class Catalogue:
 
     @cached_property
     def new_beginning(self) -> NewBeginning | None:
-        """Where the cluster began anew without its data, while what came after does not count."""
+        """The unresolved reset, if the cluster was bootstrapped again and still lacks its data."""
         return open_beginning(self.snapshots)
 
     @cached_property
@@ -294,55 +295,56 @@ class Catalogue:
         return find_cautions(self.snapshots)
 
     def counts(self, snapshot: Snapshot) -> bool:
-        """Whether a snapshot is of the cluster with its data, as far as manifests tell."""
+        """Return False if the snapshot was taken during an unresolved cluster reset."""
         return self.new_beginning is None or not self.new_beginning.lacks_data(snapshot)
 
     @cached_property
     def newest_proven(self) -> Snapshot | None:
-        """The newest one that has the cluster's data, too: what a recovery would begin with."""
-        return next((s for s in reversed(self.snapshots) if s.is_proven and self.counts(s)), None)
+        """The newest verified snapshot that contains the cluster's data. A recovery uses it by default."""
+        return next(
+            (snapshot for snapshot in reversed(self.snapshots) if snapshot.is_proven and self.counts(snapshot)), None
+        )
 
     def last_taken_at(self, *, now: datetime) -> datetime | None:
-        """Return when the last snapshot was taken, of those whose time can be true; None: there is none.
+        """Return when the newest snapshot was taken, or None if there is none.
 
-        A slot of the schedule that waited for a time to come would wait for years.
+        Snapshots dated in the future are ignored, because they would suspend the schedule until that date.
         """
-        return next(
-            (s.taken_at for s in reversed(self.snapshots) if not is_ahead(s.taken_at, now=now, skew=IN_STEP)), None
-        )
+        times = (snapshot.taken_at for snapshot in reversed(self.snapshots))
+        return next((taken_at for taken_at in times if not is_ahead(taken_at, now=now, skew=IN_STEP)), None)
 
     @cached_property
     def drills(self) -> tuple[tuple[Snapshot, Proof], ...]:
-        """Each snapshot that was drilled with its newest drill, the latest drill first."""
-        found = [(s, drill) for s in self.snapshots if (drill := s.drill)]
-        return tuple(sorted(found, key=lambda pair: pair[1].at, reverse=True))
+        """Each drilled snapshot paired with its latest drill result, most recent drill first."""
+        drills = [(snapshot, drill) for snapshot in self.snapshots if (drill := snapshot.drill)]
+        return tuple(sorted(drills, key=lambda pair: pair[1].at, reverse=True))
 
     @property
     def last_good_drill_at(self) -> datetime | None:
-        """When a drill last passed, on whatever snapshot."""
+        """The time of the last successful drill of any snapshot."""
         return next((drill.at for _, drill in self.drills if drill.passed), None)
 
     @property
     def recovered_at(self) -> datetime | None:
-        """When a recovery from a snapshot last ended well."""
+        """The time of the last successful recovery from a snapshot."""
         return self.recovered.at if self.recovered is not None else None
 
     @property
     def last_drill(self) -> tuple[Snapshot, Proof] | None:
-        """The last drill that came to a result: one that could not be carried out says nothing about a snapshot."""
+        """The last drill that passed or failed. Inconclusive drills are skipped."""
         return next((pair for pair in self.drills if pair[1].result is not ProofResult.INCONCLUSIVE), None)
 
     @property
     def failed_drill(self) -> tuple[Snapshot, Proof] | None:
-        """The last drill, where it failed."""
+        """The last conclusive drill if it failed, otherwise None."""
         last = self.last_drill
         return last if last is not None and not last[1].passed else None
 
     def knows_none_of(self, topology: tuple[TopologyMember, ...]) -> bool:
-        """Tell whether no member shares id, name or peer URL with any that the snapshots of this cluster had.
+        """Return whether none of the members shares an ID, name or peer URL with a member in any snapshot.
 
-        A recovery gives new ids and leaves names or addresses, so one of the three is enough. Where nothing is known on
-        either side, the answer is no.
+        One match is enough, because a recovery changes IDs but keeps names or addresses. Returns False if either side
+        has no known members.
         """
         known = (member for snapshot in self.snapshots for member in snapshot.manifest.topology)
         return have_no_member_in_common(known, topology)

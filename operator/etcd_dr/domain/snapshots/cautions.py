@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING
 
 from etcd_dr.domain.snapshots.new_beginning import NewBeginning, find_new_beginnings
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
 class CautionKind(StrEnum):
@@ -33,24 +30,24 @@ class Caution:
 
 def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
     """Return the cautions by snapshot ID. `snapshots` are ordered oldest first."""
-    beginnings = find_new_beginnings(snapshots)
+    resets = find_new_beginnings(snapshots)
     cautions = {}
     for snapshot in snapshots:
-        beginning = next((each for each in beginnings if each.includes(snapshot)), None)
-        if beginning is not None:
-            cautions[snapshot.summary.id] = _emptied_cluster(snapshot, beginning)
+        reset = next((candidate for candidate in resets if candidate.includes(snapshot)), None)
+        if reset is not None:
+            cautions[snapshot.summary.id] = _emptied_cluster(snapshot, reset)
         elif snapshot.summary.is_safety_snapshot:
             cautions[snapshot.summary.id] = _before_recovery(snapshot)
     return cautions
 
 
-def _emptied_cluster(snapshot: Snapshot, beginning: NewBeginning) -> Caution:
+def _emptied_cluster(snapshot: Snapshot, reset: NewBeginning) -> Caution:
     keys = count(snapshot.summary.live_keys, "key")
-    earlier_keys = count(beginning.last.summary.live_keys, "key")
+    earlier_keys = count(reset.last.summary.live_keys, "key")
     return Caution(
         CautionKind.EMPTIED_CLUSTER,
         f"snapshot {snapshot.id} was taken after the cluster had lost its data, and contains only {keys}. "
-        f"The last snapshot from before the loss is {beginning.last.id}, with {earlier_keys}",
+        f"The last snapshot from before the loss is {reset.last.id}, with {earlier_keys}",
     )
 
 

@@ -1,19 +1,11 @@
-"""Companions: files that a recovery needs beside the database, in a manifest and as one tar archive.
+"""Companion files are the control-plane files that a recovery needs in addition to the database.
 
-- A companion is called `<origin>/<path>`: the node it was read from (`local`: where the command ran), then its absolute
-  path without the first slash. Regular files only, with their permission bits; owner, times, links and devices are not
-  kept.
-- The manifest names them with sizes and modes, and what was missing; never their content.
-- Names and archives that come back from a bucket are hostile: a recipient is public, so anyone can have written them.
-  Only regular files with right names are taken, each once, within the limits; anything else refuses the whole archive.
+They are stored in one tar archive under the name `<origin>/<path>`. The origin is a node, or `local` for the machine
+that ran the command. Only regular files and their permission bits are preserved. The manifest lists the files, but
+never includes their content.
 
-Among them are the API server's key files (`is_key_file`). One can be overwritten without anybody noticing: the API
-server has the old key in memory until it restarts, and from then on Secrets are closed. So each is tried on a
-snapshot's own values, and judged here:
-- Nodes may have different files, and each is judged. Beside the one that an API server is started with, copies may lie
-  that need open nothing.
-- What only a kms opens is not judged, and where nothing is encrypted nothing is claimed.
-- No advice may cost the key that is still in memory.
+Archives are untrusted, because anyone can encrypt to a public recipient. An archive is rejected entirely if it exceeds
+the limits or contains an invalid name, a duplicate or anything other than a regular file.
 """
 
 from __future__ import annotations
@@ -23,22 +15,19 @@ import re
 import tarfile
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import CompanionEntry, CompanionsFacts, KeyFileTrial, Manifest
 from etcd_dr.domain.text import count
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 
-if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.catalogue import Catalogue
-
 LOCAL = "local"
 _ORIGIN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 _LONGEST_NAME = 1000
 
-# What kubeadm puts on a control-plane node and a new one cannot do without (kubeadm: constants.go). Those that a node
-# does not have are no loss: not every kubeadm makes every file.
+# The files needed to rebuild a kubeadm control-plane node (kubeadm's constants.go). A missing file is not an error,
+# because not every kubeadm setup creates all of them.
 KUBEADM_FILES = (
     *(f"/etc/kubernetes/manifests/{n}.yaml" for n in ("etcd", "kube-apiserver", "kube-controller-manager")),
     "/etc/kubernetes/manifests/kube-scheduler.yaml",
@@ -64,9 +53,9 @@ KUBEADM_FILES = (
 )
 
 PROVIDERS = ("aescbc", "aesgcm", "secretbox")
-"""Those whose keys are in the file."""
+"""The encryption providers whose keys are stored in the EncryptionConfiguration file."""
 SEALED = tuple(f"k8s:enc:{provider}:v1:".encode() for provider in PROVIDERS)
-"""How a value begins that such a key opens."""
+"""The prefixes of etcd values that were encrypted with a key from the EncryptionConfiguration file."""
 
 _USUAL_NAME = re.compile(r"/enc(ryption)?([-_]provider)?([-_]config(uration)?)?\.(ya?ml|json)$")
 _FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]+)")
@@ -74,7 +63,7 @@ _FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]+)")
 
 @dataclass(frozen=True, slots=True)
 class CompanionFile:
-    """One file with its content. `body` is secret."""
+    """A companion file and its content. `body` can contain secrets and must not be logged."""
 
     name: str
     mode: int
@@ -90,21 +79,21 @@ class CompanionFile:
 
 @dataclass(frozen=True, slots=True)
 class CompanionLimits:
-    """What is gathered at most, so that a wrong path never takes a disk into the store."""
+    """Limits that prevent a misconfigured path from uploading an entire disk."""
 
     total_bytes: int = 16 << 20
     files: int = 1000
 
 
 def companion_name(origin: str, path: str) -> str:
-    """Return the name of a file. Raises ValueError for an origin or a path that `parse_name` would not give back."""
+    """Return a file's name in the archive. Raises ValueError if the origin or the path is invalid."""
     name = f"{origin}/{path.removeprefix('/')}"
     parse_name(name)
     return name
 
 
 def parse_name(name: str) -> tuple[str, str]:
-    """Return origin and absolute path. Raises ValueError for anything that could lead elsewhere."""
+    """Split a name into its origin and absolute path. Raises ValueError if it is malformed or allows path traversal."""
     origin, slash, rest = name.partition("/")
     parts = rest.split("/")
     if not slash or not _ORIGIN.fullmatch(origin) or len(name) > _LONGEST_NAME:
@@ -115,18 +104,17 @@ def parse_name(name: str) -> tuple[str, str]:
 
 
 def permission_bits(mode: int) -> int:
-    """Return what is kept of a file's mode."""
     return mode & 0o777
 
 
 def find_companion(files: Iterable[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
-    """Return the file that belongs at `path` on a node: its own, else the one from where the command ran."""
+    """Return the file for `path` on a node, falling back to the copy from the machine that took the snapshot."""
     by_name = {file.name: file for file in files}
     return by_name.get(f"{node}{path}") or by_name.get(f"{LOCAL}{path}")
 
 
 def missing_companions(facts: CompanionsFacts | None, *, node: str, has_file: Callable[[str], bool]) -> tuple[str, ...]:
-    """Return the absolute paths that this node had when the snapshot was taken and that `has_file` does not find."""
+    """Return the absolute paths of the node's backed-up files for which `has_file` returns False."""
     if facts is None:
         return ()
     paths = []
@@ -141,10 +129,10 @@ def missing_companions(facts: CompanionsFacts | None, *, node: str, has_file: Ca
 
 
 def pack(files: Iterable[CompanionFile]) -> bytes:
-    """Return the archive, in order of name, without times and owners."""
+    """Return a tar archive of the files, sorted by name and without timestamps or owners."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as archive:
-        for file in sorted(files, key=lambda each: each.name):
+        for file in sorted(files, key=lambda file: file.name):
             header = tarfile.TarInfo(file.name)
             header.size = len(file.body)
             header.mode = file.mode
@@ -153,7 +141,7 @@ def pack(files: Iterable[CompanionFile]) -> bytes:
 
 
 def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[CompanionFile, ...]:
-    """Return the files in order of name. Raises SnapshotDamaged for anything that `pack` would not make."""
+    """Return the files in the archive, sorted by name. Raises SnapshotDamaged if the archive is invalid."""
     files: dict[str, CompanionFile] = {}
     try:
         with tarfile.open(fileobj=io.BytesIO(body), mode="r:") as archive:
@@ -174,7 +162,7 @@ def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[Compa
 
 
 def _check_end(body: bytes, offset: int) -> None:
-    """A broken header in the middle counts as the end for tarfile; only zeros may follow one."""
+    """Check that only zeros follow `offset`, because `tarfile` treats a corrupt header as the end of the archive."""
     if any(body[offset:]):
         raise ValueError(f"the archive is corrupt at byte {offset}")
 
@@ -197,31 +185,30 @@ def _taken(
 
 
 def is_key_file(file: CompanionFile) -> bool:
-    """Whether a file is an EncryptionConfiguration, or was one by its name before something else was written to it."""
+    """Return whether the file is an EncryptionConfiguration. A typical name also counts, in case it was overwritten."""
     return b"EncryptionConfig" in file.body[:4096] or has_usual_name(file.name)
 
 
 def has_usual_name(path: str) -> bool:
-    """Whether people call such a file so."""
+    """Return whether the path has a file name that is commonly used for an EncryptionConfiguration."""
     return _USUAL_NAME.search(path) is not None
 
 
 def names_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
-    """Return the names of the key files that API servers are started with, as far as their manifests
-    are among the files."""
-    found = set()
+    """Return the names of the key files that the API server manifests among `files` refer to."""
+    names = set()
     for file in files:
         for path in _FLAG.findall(file.body):
             try:
-                found.add(companion_name(parse_name(file.name)[0], path.decode()))
+                names.add(companion_name(parse_name(file.name)[0], path.decode()))
             except ValueError:
                 continue
-    return frozenset(found)
+    return frozenset(names)
 
 
 @dataclass(frozen=True, slots=True)
 class ClosedSecrets:
-    """Key files that do not open what is encrypted. `is_everywhere`: no other file does."""
+    """Key files that cannot decrypt all encrypted objects. `is_everywhere` means that no other file can either."""
 
     files: tuple[str, ...]
     is_everywhere: bool
@@ -230,26 +217,27 @@ class ClosedSecrets:
 
 
 def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> ClosedSecrets | None:
-    """Return what is wrong with the key files of a snapshot; None: nothing, as far as they were tried.
+    """Return the problem with a snapshot's key files, or None if the decryption tests found no problem.
 
-    `others` are snapshots in which the right file may be, the newest first.
+    `others` are the manifests to search for a working file, newest first. The hint must never lead to a restart of an
+    API server, whose memory may hold the only copy of the key.
     """
-    wrong = _wrong(trials)
-    if not wrong:
+    failing = _wrong(trials)
+    if not failing:
         return None
-    first = wrong[0]
-    right = next((each.name for each in trials if each.opens_all), None)
-    closed = "the remaining objects" if first.opened else "these objects"
-    more = f". The same problem affects {', '.join(_said(each.name) for each in wrong[1:])}" if wrong[1:] else ""
+    first = failing[0]
+    working_file = next((trial.name for trial in trials if trial.opens_all), None)
+    unreadable = "the remaining objects" if first.opened else "these objects"
+    more = f". The same problem affects {', '.join(_said(trial.name) for trial in failing[1:])}" if failing[1:] else ""
     return ClosedSecrets(
-        files=tuple(each.name for each in wrong),
-        is_everywhere=right is None,
+        files=tuple(trial.name for trial in failing),
+        is_everywhere=working_file is None,
         summary=f"{_said(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, such as "
-        f"Secrets ({first.problem}). An API server started with this file cannot read {closed}{more}",
+        f"Secrets ({first.problem}). An API server started with this file cannot read {unreadable}{more}",
         next_step=hint(
             "Do not restart kube-apiserver until the file contains the missing key. A running API server may still "
             "have the key in memory.",
-            _way_to_the_key(right, others),
+            _way_to_the_key(working_file, others),
             "After you have fixed the file, take a snapshot to test it:",
             ShellCommand("etcd-dr snapshot save"),
         ),
@@ -257,50 +245,56 @@ def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest]
 
 
 def _said(name: str) -> str:
-    """Return the name of a file for a person. It may come from a bucket, and be none."""
+    """Format a companion file name for display. The name comes from the store and may be malformed."""
     origin, _, path = name.partition("/")
     return f"/{path}" if origin == LOCAL else f"/{path} on {origin}"
 
 
 def closed_in(catalogue: Catalogue) -> ClosedSecrets | None:
-    """Return the same for the snapshot that a recovery would begin with."""
+    """Return the key file problem of the snapshot that a recovery would use, if it has one."""
     newest = catalogue.newest_proven
     if newest is None:
         return None
-    others = (each.manifest for each in reversed(catalogue.snapshots) if each.is_proven)
+    others = (snapshot.manifest for snapshot in reversed(catalogue.snapshots) if snapshot.is_proven)
     return closed_secrets(newest.manifest.key_files, others=others)
 
 
 def _wrong(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
-    """Return the file of each node that opens most, where that is not everything."""
+    """Return the best key file of each node, if that file fails to decrypt some objects.
+
+    Files that an API server uses take precedence, because unused copies do not have to work.
+    """
     by_origin: dict[str, list[KeyFileTrial]] = {}
-    for each in trials:
-        by_origin.setdefault(each.name.partition("/")[0], []).append(each)
-    best = (
-        max([each for each in found if each.is_in_use] or found, key=lambda each: each.opened)
-        for found in by_origin.values()
-    )
-    return [each for each in best if not each.opens_all]
+    for trial in trials:
+        by_origin.setdefault(trial.name.partition("/")[0], []).append(trial)
+
+    failing = []
+    for node_trials in by_origin.values():
+        in_use = [trial for trial in node_trials if trial.is_in_use]
+        best = max(in_use or node_trials, key=lambda trial: trial.opened)
+        if not best.opens_all:
+            failing.append(best)
+    return failing
 
 
-def _way_to_the_key(right: str | None, others: Iterable[Manifest]) -> str:
-    add = (
+def _way_to_the_key(working_file: str | None, others: Iterable[Manifest]) -> str:
+    instructions = (
         "Copy the keys from the working file into the affected file. If two keys have the same name, list the "
         "copied key first. Do not remove any key."
     )
-    if right is not None:
-        return f"{_said(right)} decrypts all sampled objects. {add}"
+    if working_file is not None:
+        return f"{_said(working_file)} decrypts all sampled objects. {instructions}"
     for other in others:
         stored = {file.name for file in other.companions.files} if other.companions else set()
-        if any(each.opens_all and each.name in stored for each in other.key_files):
+        if any(trial.opens_all and trial.name in stored for trial in other.key_files):
             return hint(
                 f"Snapshot {other.id} contains a working file that decrypted all objects sampled from that snapshot. "
-                f"{add} Pin the snapshot and fetch the working file:",
+                f"{instructions} Pin the snapshot and fetch the working file:",
                 ShellCommand(f"etcd-dr snapshot pin {other.id}"),
                 ShellCommand(f"etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"),
             )
     return hint(
-        f"Find an earlier copy of the file. {add} Export the Secrets that are still readable, and keep them in a "
-        "safe place:",
+        f"Find an earlier copy of the file. {instructions} Export the Secrets that are still readable, and keep "
+        "them in a safe place:",
         ShellCommand("kubectl get secrets -A -o yaml > secrets.yaml"),
     )

@@ -40,4 +40,4 @@ class HiddenCheckFailure:
     reason: str
     next_step: str
     is_versioned: bool | None
-    """None if the credentials cannot read the bucket's versioning status either."""
+    """Whether the bucket is versioned, or None if the credentials cannot read its versioning status."""

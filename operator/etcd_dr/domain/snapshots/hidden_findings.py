@@ -1,4 +1,4 @@
-"""Describes hidden snapshots, so that all commands report them in the same words."""
+"""Findings about snapshots hidden by delete markers, shared by all commands."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def judge_hidden(catalogue: Catalogue) -> Judgement | None:
     summary = _summarize(catalogue.hidden)
     if usable is not None and is_newest_hidden and usable.summary.id != newest.snapshot_id:
         summary += f". A recovery would use the older snapshot {usable.id}"
-    them = for_count(len(catalogue.hidden), "the snapshot", "the snapshots")
+    noun = for_count(len(catalogue.hidden), "the snapshot", "the snapshots")
     return Judgement(
         Severity.CRITICAL if is_newest_hidden else Severity.WARNING,
         summary,
         hint(
-            f"Another client or a lifecycle rule deleted {them}, but the data is still in the bucket. To restore "
-            f"{them}, run:",
+            f"Another client or a lifecycle rule deleted {noun}, but the data is still in the bucket. To restore "
+            f"{noun}, run:",
             ShellCommand("etcd-dr snapshot undelete"),
         ),
         code="snapshot.hidden",

@@ -1,13 +1,11 @@
-"""How the snapshots and drills of a cluster stand: each fact is decided here, once, with its limit.
+"""Evaluates the age and status of a cluster's snapshots and drills.
 
-- What `health` and `doctor` find, the reasons of `readiness`, the checks of a kit and notifications are views of a
-  judgement: each gives it a code or a name, and its weight for the question that it answers. None compares an age with
-  a limit itself.
-- `severity` is what a person on call should hear. Nothing is late that was never asked for: without a schedule an old
-  snapshot is worth a word and no alarm, and so is a first snapshot or drill that has had no time to come.
-- External backups are the exception. They have a schedule even if etcd-dr does not know it, so an old one is a warning.
-- Damage is what proofs say (catalogue.py). Judged elsewhere are key files (companions.py), vanished keys (tripwire.py),
-  and objectives (domain/readiness/objectives.py).
+`health`, `doctor`, `readiness`, the break-glass kit and notifications all use these results, so each threshold is
+applied in only one place.
+
+The severity is intended for the on-call engineer. An old snapshot is only informational if there is no schedule, as is
+a first snapshot or drill that is not due yet. External backups are assumed to have a schedule, so an old one is a
+warning.
 """
 
 from __future__ import annotations
@@ -40,8 +38,7 @@ from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.hints import ShellCommand, hint, hint_commands
 
 CATCH_UP = timedelta(minutes=15)
-"""How long the first snapshot after a pause may take; the alerts on its age wait as long
-(charts/etcd-dr/files/alerts.yaml)."""
+"""The time allowed for the first snapshot after a pause. It matches the delay in charts/etcd-dr/files/alerts.yaml."""
 _AGE_WITHOUT_SCHEDULE = timedelta(days=1)
 _ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
 _DRILL_AGE_WITHOUT_SETTINGS = timedelta(days=90)
@@ -58,20 +55,19 @@ SEE_THE_OTHER_TOOL = hint(
 )
 
 _MEMORY = timedelta(days=30)
-"""Changes are told for so long."""
+"""How far back to search for a snapshot to compare with the newest one."""
 _SETTLED = timedelta(hours=1)
-"""A member that is being replaced is missing for a while."""
+"""How long a member can be missing before it is reported. This allows time to replace a member."""
 _MOST_NAMES = 3
-_DIGITS = re.compile(r"\d+")  # kubelets name their certificates by the date
+_DIGITS = re.compile(r"\d+")  # The names of kubelet certificates contain a date.
 
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """A fact with its reason. `severity` OK: all is well. `limit` is what `age` was compared with;
-    None: neither is known.
+    """The result of one check of a cluster's backups.
 
-    `code` is that of the finding and of the reason, where only one fits; `snapshot_ids` are those
-    that it is about, newest first.
+    `limit` is the threshold that `age` was compared with. `code` is set if all callers report the result under the same
+    code. `snapshot_ids` lists the affected snapshots, newest first.
     """
 
     severity: Severity
@@ -87,18 +83,18 @@ class Judgement:
         return self.severity is Severity.OK
 
     def where_watched(self, *, is_watched: bool) -> Self:
-        """Return it for a cluster whose snapshots another tool takes: then none can be taken here."""
-        takes_one = _SAVE.text in hint_commands(self.next_step)
-        return replace(self, next_step=SEE_THE_OTHER_TOOL) if is_watched and takes_one else self
+        """Replace a hint to take a snapshot with a hint to check the backup tool, if backups are external."""
+        suggests_save = _SAVE.text in hint_commands(self.next_step)
+        return replace(self, next_step=SEE_THE_OTHER_TOOL) if is_watched and suggests_save else self
 
 
-def judge_newest(newest: Snapshot, proven: Snapshot) -> Judgement:
-    """Judge whether a recovery would begin with the newest snapshot. `proven` is the newest proven one."""
+def judge_newest(newest: Snapshot, verified: Snapshot) -> Judgement:
+    """Check whether a recovery can use the newest snapshot, or must fall back to the older `verified` snapshot."""
     if newest.is_proven:
         return Judgement(Severity.OK, f"the newest snapshot ({newest.id}) is verified")
-    behind = f"A recovery would fall back to a snapshot taken {hours(newest.taken_at - proven.taken_at)} earlier"
+    fallback = f"A recovery would fall back to a snapshot taken {hours(newest.taken_at - verified.taken_at)} earlier"
     if newest.is_damaged:
-        summary = f"the newest snapshot is damaged ({newest.damage}). {behind}"
+        summary = f"the newest snapshot is damaged ({newest.damage}). {fallback}"
         next_step = hint(
             "Take a new snapshot, then inspect the damaged one:",
             _SAVE,
@@ -107,34 +103,34 @@ def judge_newest(newest: Snapshot, proven: Snapshot) -> Judgement:
         return Judgement(Severity.CRITICAL, summary, next_step=next_step)
     return Judgement(
         Severity.INFO,
-        f"the newest snapshot is not verified. {behind}",
+        f"the newest snapshot is not verified. {fallback}",
         next_step=hint("Verify the snapshot:", ShellCommand(f"etcd-dr snapshot verify {newest.id}")),
     )
 
 
 def judge_clock(catalogue: Catalogue, *, now: datetime) -> Judgement | None:
-    """Judge the newest proven snapshot's own word on when it was taken; None: it can be true, or there is none.
+    """Report a newest verified snapshot that is dated in the future. Return None if there is no such problem.
 
-    Where the store shows the wrong clock, the store's time counts.
+    The result is only informational if the store's timestamp can be used instead.
     """
     newest = catalogue.newest_proven
     if newest is None or not is_ahead(newest.summary.taken_at, now=now):
         return None
-    said_at = newest.summary.taken_at
+    recorded_at = newest.summary.taken_at
     taken_at = newest.taken_at
-    told = f"snapshot {newest.id} is dated {ahead_words(said_at, now=now)}"
+    description = f"snapshot {newest.id} is dated {ahead_words(recorded_at, now=now)}"
     if is_ahead(taken_at, now=now):
-        whose = likely_wrong(said_at, others=catalogue.snapshots[0].taken_at, now=now)
+        likely_cause = likely_wrong(recorded_at, others=catalogue.snapshots[0].taken_at, now=now)
         return Judgement(
             Severity.WARNING,
-            f"{told}, so the potential data loss cannot be determined ({whose})",
+            f"{description}, so the potential data loss cannot be determined ({likely_cause})",
             next_step=hint(COMPARE_CLOCKS, "Then take a new snapshot:", _SAVE),
             code="snapshot.clock",
         )
     return Judgement(
         Severity.INFO,
-        f"{told}, but the store received it at {moment(taken_at)}. The clock of the machine that took the snapshot "
-        "was wrong",
+        f"{description}, but the store received it at {moment(taken_at)}. The clock of the machine that took "
+        "the snapshot was wrong",
         next_step=hint(
             "etcd-dr uses the store's timestamp instead. Check the clock on that machine, then take a new snapshot:",
             ShellCommand("timedatectl"),
@@ -144,12 +140,12 @@ def judge_clock(catalogue: Catalogue, *, now: datetime) -> Judgement | None:
     )
 
 
-def is_catching_up(woke_at: datetime, *, now: datetime, interval: timedelta | None, failures: int) -> bool:
-    """Tell whether the first snapshot after a pause is on its way, so that nobody is woken for the age of the newest.
+def is_catching_up(resumed_at: datetime, *, now: datetime, interval: timedelta | None, failures: int) -> bool:
+    """Return whether to suppress age alerts because the first snapshot after a pause is still expected.
 
-    `interval` None: no schedule takes one. `failures`: runs that failed in a row.
+    `interval` is None if there is no schedule. `failures` is the number of consecutive failed runs.
     """
-    return interval is not None and not failures and now - woke_at < CATCH_UP
+    return interval is not None and not failures and now - resumed_at < CATCH_UP
 
 
 def _external_age_limit(thresholds: Thresholds) -> timedelta:
@@ -177,20 +173,20 @@ def judge_age(
         return Judgement(Severity.WARNING, summary, next_step=COMPARE_CLOCKS)
     limit = _AGE_WITHOUT_SCHEDULE
     severity = Severity.INFO
-    wanted = "no schedule is configured"
+    expectation = "no schedule is configured"
     if interval:
         limit = interval * thresholds.snapshot_stale_warning_intervals
-        wanted = f"expected every {hours(interval)}"
+        expectation = f"expected every {hours(interval)}"
         is_critical = age >= interval * thresholds.snapshot_stale_critical_intervals
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
     elif is_external:
         limit = _external_age_limit(thresholds)
         severity = Severity.WARNING
-        wanted = f"the default limit of {hours(limit)} applies because the backup schedule is unknown"
+        expectation = f"the default limit of {hours(limit)} applies because the backup schedule is unknown"
     summary = f"the newest {noun} is {hours(age)} old"
     if age < limit:
         return Judgement(Severity.OK, summary, age=age, limit=limit)
-    return Judgement(severity, f"{summary} ({wanted})", next_step=_TAKE_ONE, age=age, limit=limit)
+    return Judgement(severity, f"{summary} ({expectation})", next_step=_TAKE_ONE, age=age, limit=limit)
 
 
 def judge_nothing_proven(
@@ -202,13 +198,10 @@ def judge_nothing_proven(
     watching_since: datetime | None = None,
     is_external: bool = False,
 ) -> Judgement:
-    """Judge a store in which no snapshot is proven. `watching_since`: since when snapshots are due.
-
-    That nothing can be chosen because nothing is signed is told as that there is nothing to recover from.
-    """
+    """Evaluate a catalog without a verified, trusted snapshot. Snapshots have been expected since `watching_since`."""
     snapshots = catalogue.snapshots
     unsigned = len(catalogue.unsigned)
-    damaged = sum(each.is_damaged for each in snapshots)
+    damaged = sum(snapshot.is_damaged for snapshot in snapshots)
     severity = Severity.INFO
     age = None
     limit = None
@@ -227,14 +220,14 @@ def judge_nothing_proven(
             else f"none of the {number} snapshots is verified"
         )
     elif unsigned:
-        which = (
+        problem = (
             "the only snapshot has no trusted signature"
             if unsigned == 1
             else f"none of the {unsigned} snapshots has a trusted signature"
         )
         severity = Severity.WARNING
         next_step = _SIGN
-        summary = f"{which}, so no snapshot can be selected automatically for a restore"
+        summary = f"{problem}, so no snapshot can be selected automatically for a restore"
     if interval:
         limit = interval * thresholds.snapshot_stale_critical_intervals
         age = time_since(watching_since, now=now) if watching_since is not None else None
@@ -247,11 +240,11 @@ def judge_nothing_proven(
     return Judgement(severity, summary, next_step=next_step, age=age, limit=limit)
 
 
-def judge_failed_drill(snapshot: Snapshot, proof: Proof) -> Judgement:
-    """Judge the last drill, which failed: what it was to restore is no snapshot to rely on."""
+def judge_failed_drill(snapshot: Snapshot, verification: Proof) -> Judgement:
+    """Return the critical result for a snapshot that failed its drill."""
     return Judgement(
         Severity.CRITICAL,
-        f"the last drill failed to restore snapshot {snapshot.id}: {proof.detail}",
+        f"the last drill failed to restore snapshot {snapshot.id}: {verification.detail}",
         hint(
             "Review the drill results, then take a new snapshot and run a drill on it:",
             ShellCommand("etcd-dr drill list"),
@@ -265,72 +258,73 @@ def judge_failed_drill(snapshot: Snapshot, proof: Proof) -> Judgement:
 def judge_drills(
     catalogue: Catalogue, *, now: datetime, max_age: timedelta | None, watching_since: datetime | None = None
 ) -> Judgement:
-    """Judge when a drill last passed. `max_age` None: nobody said (90 days). A recovery that ended
-    well shows as much as a drill."""
+    """Check that a drill or a real recovery succeeded within `max_age`, which defaults to 90 days."""
     if catalogue.failed_drill is not None:
         return judge_failed_drill(*catalogue.failed_drill)
-    good_at = catalogue.last_good_drill_at
+    succeeded_at = catalogue.last_good_drill_at
     recovered_at = catalogue.recovered_at
     limit = max_age or _DRILL_AGE_WITHOUT_SETTINGS
     last = "the last successful drill was"
-    if recovered_at is not None and (good_at is None or recovered_at > good_at):
+    if recovered_at is not None and (succeeded_at is None or recovered_at > succeeded_at):
         last = "the last successful recovery from a snapshot was"
-        good_at = recovered_at
-    if good_at is None:
-        watched = time_since(watching_since, now=now) if watching_since is not None else None
-        severity = Severity.INFO if watched is not None and watched <= limit else Severity.WARNING
+        succeeded_at = recovered_at
+    if succeeded_at is None:
+        monitored_for = time_since(watching_since, now=now) if watching_since is not None else None
+        severity = Severity.INFO if monitored_for is not None and monitored_for <= limit else Severity.WARNING
         summary = "restores are untested: no drill has passed yet"
         return Judgement(severity, summary, _REHEARSE, code="drill.never", limit=limit)
-    age = time_since(good_at, now=now)
+    age = time_since(succeeded_at, now=now)
     if age is not None and age <= limit:
         return Judgement(Severity.OK, f"{last} {hours(age)} ago", age=age, limit=limit)
-    summary = f"cannot determine when a drill last passed: the result is dated {ahead_words(good_at, now=now)}"
+    summary = f"cannot determine when a drill last passed: the result is dated {ahead_words(succeeded_at, now=now)}"
     if age is not None:
         summary = f"{last} {hours(age)} ago (a drill is expected every {hours(limit)})"
     return Judgement(Severity.WARNING, summary, _REHEARSE, code="drill.stale", age=age, limit=limit)
 
 
 def judge_signatures(catalogue: Catalogue) -> tuple[Judgement, ...]:
-    """Return what is to be said of who signed the snapshots, the weightiest first.
+    """Return the problems with snapshot signatures, most severe first. This requires configured trusted signers.
 
-    - Nothing is found where no signer is trusted by name: then nobody is asked to vouch, and readiness says that in one
-      line.
-    - Signing has begun with the first snapshot that was signed when it was taken. What is older and not signed is from
-      an earlier release: a calm line. What is newer was written by somebody who has no key, and that is either a
-      mistake or an attack.
-    - A snapshot for which no trusted signer vouches harms nothing by itself: no rule chooses it. It is told because
-      nobody may restore it, and because somebody wrote it.
-    - A next step that vouches for several at once is only given where none can be a stranger's; one that removes, where
-      nothing is left.
+    An unsigned snapshot from before signing was enabled is only informational. A later one indicates a misconfiguration
+    or an attack. It is never selected automatically, but the user must know that it exists.
+
+    Hints suggest bulk signing only for snapshots that predate signing, and deletion only if no data remains.
     """
-    found = [*_vanished(catalogue), *_refused(catalogue), *_unsigned(catalogue)]
-    return tuple(sorted(found, key=lambda each: -each.severity.rank))
+    evaluations = [*_vanished(catalogue), *_refused(catalogue), *_unsigned(catalogue)]
+    return tuple(sorted(evaluations, key=lambda evaluation: -evaluation.severity.rank))
 
 
 def _signing_began_at(catalogue: Catalogue) -> datetime | None:
-    """Return when the first snapshot was taken that was signed then, and not later by somebody who
-    looked; None: none was."""
+    """Return the time of the first snapshot that was signed when it was taken, or None if there is none."""
     signed = (
-        s.taken_at for s in catalogue.snapshots if s.vouching.standing is Standing.SIGNED and not s.vouching.is_later
+        snapshot.taken_at
+        for snapshot in catalogue.snapshots
+        if snapshot.vouching.standing is Standing.SIGNED and not snapshot.vouching.is_later
     )
     return min(signed, default=None)
 
 
 def count_unsigned(catalogue: Catalogue) -> dict[str, int]:
-    """Return how many snapshots no trusted signer vouches for, by the reason: the last word of its code."""
-    found = {each.code.removeprefix("signature."): len(each.snapshot_ids) for each in judge_signatures(catalogue)}
-    counted = {reason: found.get(reason, 0) for reason in ("missing", "untrusted", "broken")}
+    """Count the snapshots without a trusted signature, by reason."""
+    counts = {
+        evaluation.code.removeprefix("signature."): len(evaluation.snapshot_ids)
+        for evaluation in judge_signatures(catalogue)
+    }
+    counted = {reason: counts.get(reason, 0) for reason in ("missing", "untrusted", "broken")}
     return {**counted, "older": len(catalogue.unsigned) - sum(counted.values())}
 
 
 def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
-    unsigned = [s for s in reversed(catalogue.unsigned) if s.vouching.standing is Standing.UNSIGNED]
+    unsigned = [
+        snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.UNSIGNED
+    ]
     if not unsigned or catalogue.newest is None:
         return
-    began_at = _signing_began_at(catalogue)
-    when = f"after signing was enabled on {moment(began_at)}" if began_at else "after the last signed snapshot"
-    begins = began_at or catalogue.newest.taken_at
-    new, old = ([s for s in unsigned if (s.taken_at >= begins) is is_new] for is_new in (True, False))
+    enabled_at = _signing_began_at(catalogue)
+    when = f"after signing was enabled on {moment(enabled_at)}" if enabled_at else "after the last signed snapshot"
+    cutoff = enabled_at or catalogue.newest.taken_at
+    new = [snapshot for snapshot in unsigned if snapshot.taken_at >= cutoff]
+    old = [snapshot for snapshot in unsigned if snapshot.taken_at < cutoff]
     if new:
         yield Judgement(
             Severity.WARNING,
@@ -361,8 +355,10 @@ def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
 
 
 def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
-    broken = [s for s in reversed(catalogue.unsigned) if s.vouching.standing is Standing.BROKEN]
-    untrusted = [s for s in reversed(catalogue.unsigned) if s.vouching.standing is Standing.UNTRUSTED]
+    broken = [snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.BROKEN]
+    untrusted = [
+        snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.UNTRUSTED
+    ]
     if broken:
         yield Judgement(
             Severity.CRITICAL,
@@ -380,7 +376,7 @@ def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
             snapshot_ids=_ids(broken),
         )
     if untrusted:
-        signers = ", ".join(dict.fromkeys(s.vouching.signer for s in untrusted))
+        signers = ", ".join(dict.fromkeys(snapshot.vouching.signer for snapshot in untrusted))
         yield Judgement(
             Severity.WARNING,
             f"{_named(untrusted)} {for_count(len(untrusted), 'is', 'are')} signed by an untrusted signer: {signers}",
@@ -396,11 +392,14 @@ def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
 
 
 def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
-    """What was replaced has vanished, too, but its data may still be there: that it is broken says
-    enough, and nothing may remove it."""
-    told_elsewhere = {str(s.id) for s in catalogue.unsigned if s.vouching.standing is Standing.BROKEN}
-    vanished = [each for each in catalogue.vanished if each.snapshot_id not in told_elsewhere]
-    lost = [each for each in vanished if each.snapshot_id in catalogue.lost_ids]
+    """Report snapshots that were deleted or whose manifest was replaced.
+
+    Invalid signatures are reported separately. If only the manifest was replaced, the data may be intact, so the hint
+    must not suggest a deletion.
+    """
+    broken_ids = {str(snapshot.id) for snapshot in catalogue.unsigned if snapshot.vouching.standing is Standing.BROKEN}
+    vanished = [entry for entry in catalogue.vanished if entry.snapshot_id not in broken_ids]
+    lost = [entry for entry in vanished if entry.snapshot_id in catalogue.lost_ids]
     if not vanished:
         return
     last = (lost or vanished)[-1]
@@ -425,7 +424,7 @@ def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
         summary,
         hint("Check the older object versions in the bucket. See `etcd-dr docs runbooks/signatures`.", next_step),
         code="snapshot.vanished",
-        snapshot_ids=tuple(each.snapshot_id for each in reversed(vanished)),
+        snapshot_ids=tuple(entry.snapshot_id for entry in reversed(vanished)),
     )
 
 
@@ -434,24 +433,23 @@ def _named(snapshots: Sequence[Snapshot]) -> str:
 
 
 def _ids(snapshots: Sequence[Snapshot]) -> tuple[str, ...]:
-    return tuple(str(each.id) for each in snapshots)
+    return tuple(str(snapshot.id) for snapshot in snapshots)
 
 
 def changes_in(snapshots: Sequence[Snapshot]) -> Iterator[Judgement]:
-    """Yield what the newest snapshot no longer has that others of the last month had, and a recovery
-    from it would show too late.
+    """Report regressions in the newest snapshot that would otherwise be noticed only during a recovery.
 
-    - Ordinary life says nothing here: an upgrade, scaling that leaves room for a failure, a node replaced, certificates
-      renewed, a key changed, a database made smaller by a defragmentation.
-    - One older snapshot is compared, the oldest of the last 30 days. So the answer takes no longer where thousands are
-      kept.
-    - Only proven ones are, and no imported files, of which most of this is not known. `snapshots` are oldest first.
+    Routine changes, such as upgrades, node replacements, key rotations and defragmentation, are not reported. To keep
+    the check fast, the only baseline is the oldest snapshot of the last 30 days. Unverified snapshots are not compared,
+    nor are imports, which lack most of the metadata. `snapshots` are ordered oldest first.
     """
     newest = next(filter(_is_compared, reversed(snapshots)), None)
     if newest is None:
         return
     since = newest.taken_at - _MEMORY
-    first = next(place for place, each in enumerate(snapshots) if each.taken_at >= since and _is_compared(each))
+    first = next(
+        index for index, snapshot in enumerate(snapshots) if snapshot.taken_at >= since and _is_compared(snapshot)
+    )
     recent = snapshots[first:]
     yield from _alarms(newest.manifest)
     yield from _began_anew(snapshots)
@@ -482,34 +480,38 @@ def _alarms(newest: Manifest) -> Iterator[Judgement]:
 
 
 def _began_anew(snapshots: Sequence[Snapshot]) -> Iterator[Judgement]:
-    begun = open_beginning(snapshots)
-    if begun is not None:
+    reset = open_beginning(snapshots)
+    if reset is not None:
         yield Judgement(
             Severity.WARNING,
-            f"{begun.words}. A recovery would use that snapshot",
+            f"{reset.words}. A recovery would use that snapshot",
             hint(
                 "To restore the data, plan a recovery from the last snapshot before the loss:",
-                ShellCommand(f"etcd-dr recover plan --snapshot {begun.last.id} --roll-back"),
+                ShellCommand(f"etcd-dr recover plan --snapshot {reset.last.id} --roll-back"),
                 "If the data was deleted intentionally, pin the first snapshot of the new cluster to confirm:",
-                ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
+                ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
             ),
             code="cluster.began_anew",
         )
 
 
 def _lost_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Judgement]:
-    """Compare paths on whatever node: a node that was replaced has the same files under another name."""
+    """Report companion files that are no longer backed up. Node names are ignored, because nodes can be replaced."""
     if _names(recent[0].manifest) <= _names(newest.manifest):
         return
     before = _companions(recent[0].manifest)
-    kept = newest.manifest.companions
-    reported = {_path(each.name) for each in kept.missing} if kept is not None else set()
+    companions = newest.manifest.companions
+    reported = {_path(file.name) for file in companions.missing} if companions is not None else set()
     lost = before.keys() - _companions(newest.manifest).keys() - reported
     if not lost:
         return
     names = sorted(before[path] for path in lost)
     more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
-    last = next(each for each in reversed(recent) if each.is_proven and lost <= _companions(each.manifest).keys())
+    last = next(
+        snapshot
+        for snapshot in reversed(recent)
+        if snapshot.is_proven and lost <= _companions(snapshot.manifest).keys()
+    )
     yield Judgement(
         Severity.WARNING if any(name.endswith(".key") for name in names) else Severity.INFO,
         f"some companion files are no longer backed up: {', '.join(names[:_MOST_NAMES])}{more}. The last snapshot "
@@ -524,11 +526,11 @@ def _lost_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[J
 
 
 def _names(manifest: Manifest) -> set[str]:
-    return {each.name for each in manifest.companions.files} if manifest.companions is not None else set()
+    return {file.name for file in manifest.companions.files} if manifest.companions is not None else set()
 
 
 def _companions(manifest: Manifest) -> dict[str, str]:
-    """Return the names of the companions by what they are on any node."""
+    """Map the normalized path of each companion file to its full name."""
     return {_path(name): name for name in sorted(_names(manifest), reverse=True)}
 
 
@@ -538,12 +540,16 @@ def _path(name: str) -> str:
 
 def _lost_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Judgement]:
     until = newest.taken_at - _SETTLED
-    settled = next((each for each in reversed(recent) if each.taken_at <= until and _is_compared(each)), newest)
-    before, then, now = (_voters(each.manifest) for each in (recent[0], settled, newest))
-    if before >= 3 > max(then, now) and now:
+    settled = next(
+        (snapshot for snapshot in reversed(recent) if snapshot.taken_at <= until and _is_compared(snapshot)), newest
+    )
+    baseline_voters = _voters(recent[0].manifest)
+    settled_voters = _voters(settled.manifest)
+    voters = _voters(newest.manifest)
+    if baseline_voters >= 3 and settled_voters < 3 and 0 < voters < 3:
         yield Judgement(
             Severity.INFO,
-            f"the cluster has only {count(now, 'voting member')} (it had {before} on "
+            f"the cluster has only {count(voters, 'voting member')} (it had {baseline_voters} on "
             f"{recent[0].taken_at.astimezone(UTC):%Y-%m-%d}). It will lose quorum if one member fails",
             hint(
                 "If this was not intended, add the missing members again. Check the members and the recovery methods:",
@@ -573,21 +579,25 @@ def _lost_login(before: Manifest, newest: Manifest) -> Iterator[Judgement]:
 
 
 def _in_clear(recent: Sequence[Snapshot]) -> Iterator[Judgement]:
-    """Those from before the first encrypted one are as they were meant."""
-    places = [place for place, each in enumerate(recent) if each.is_encrypted]
-    clear = [each for each in recent[places[0] :] if not each.is_encrypted] if places else []
-    if clear:
+    """Report unencrypted snapshots that were taken after an encrypted one."""
+    encrypted_indexes = [index for index, snapshot in enumerate(recent) if snapshot.is_encrypted]
+    unencrypted = (
+        [snapshot for snapshot in recent[encrypted_indexes[0] :] if not snapshot.is_encrypted]
+        if encrypted_indexes
+        else []
+    )
+    if unencrypted:
         yield Judgement(
             Severity.INFO,
-            f"found {count(len(clear), 'unencrypted snapshot')} "
-            f"({for_count(len(clear), '', 'newest: ')}{clear[-1].id}), "
+            f"found {count(len(unencrypted), 'unencrypted snapshot')} "
+            f"({for_count(len(unencrypted), '', 'newest: ')}{unencrypted[-1].id}), "
             "although earlier snapshots are encrypted. Anyone with read access to the store can read all Secrets "
             "in an unencrypted snapshot",
             hint(
                 "Check the encryption settings:",
                 ShellCommand("etcd-dr config check"),
                 "After you have taken an encrypted snapshot, delete the unencrypted snapshot:",
-                ShellCommand(f"etcd-dr snapshot delete {clear[-1].id}"),
+                ShellCommand(f"etcd-dr snapshot delete {unencrypted[-1].id}"),
             ),
             code="encryption.off",
         )

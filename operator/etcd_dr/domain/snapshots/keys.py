@@ -1,12 +1,10 @@
-"""Which age keys open the snapshots that are kept: what to know before an old key is thrown away.
+"""Determines which age keys are still needed to decrypt the stored snapshots and their companion files.
 
-- A snapshot names the recipients that it is encrypted to, and the key of any one of them opens it. Its companions have
-  recipients of their own, and a snapshot counts as open when both are.
-- What is at hand is known by the public halves of identity files. Some keep theirs to themselves (a passphrase, a
-  plug-in): then nothing is claimed to be lost, and what is not known is said.
-- Where no identity is at hand, as with an operator, the recipients that are configured stand for the key that is in
-  use, else those of the newest snapshot.
-- `snapshot list` answers with this, so it loads next to nothing.
+Available identities are matched by public key. Identities that use a passphrase or a plugin may not reveal theirs, so a
+key is then reported as unknown instead of missing. If there are no identities, as in the operator, the current key is
+assumed to match the configured recipients, or else the newest snapshot.
+
+`snapshot list` uses this module, so its imports must stay light.
 """
 
 from __future__ import annotations
@@ -24,9 +22,10 @@ from etcd_dr.hints import ShellCommand, hint
 
 @dataclass(frozen=True, slots=True)
 class KeysAtHand:
-    """The identities that a command could open snapshots with, by their public halves.
+    """The public keys of the identities that a command can decrypt with.
 
-    `untold`: identity files whose public half is not known. `next_recipients`: what the next snapshot is encrypted to.
+    `opaque_identities` lists the identity files whose public key is unknown. `next_recipients` are the recipients
+    configured for new snapshots.
     """
 
     recipients: frozenset[str] = frozenset()
@@ -39,9 +38,10 @@ NO_KEYS = KeysAtHand()
 
 @dataclass(frozen=True, slots=True)
 class NeededKey:
-    """A key that is needed beside those at hand: any of `recipients` opens so many of all `total` snapshots.
+    """An additional private key that is needed to decrypt some of the snapshots.
 
-    `is_at_hand` False: it is not; None: that cannot be told. `snapshot_ids` are oldest first.
+    The key of any one of `recipients` is sufficient. `snapshot_ids` are ordered oldest first. `is_available` is None if
+    the key's availability cannot be determined.
     """
 
     recipients: tuple[str, ...]
@@ -62,18 +62,18 @@ class NeededKey:
 
     @property
     def summary(self) -> str:
-        few = self.snapshot_count
+        affected = self.snapshot_count
         at = f"{self.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
-        taken = f"taken {at}" if few == 1 else f"newest taken {at}"
-        needs = (
-            f"the private key for {' or '.join(self.recipients)} is required to decrypt {few} of "
+        taken = f"taken {at}" if affected == 1 else f"newest taken {at}"
+        requirement = (
+            f"the private key for {' or '.join(self.recipients)} is required to decrypt {affected} of "
             f"{count(self.total, 'snapshot')} ({taken})"
         )
         if self.is_at_hand is False:
-            return f"{needs}. That key is not available"
+            return f"{requirement}. That key is not available"
         if self.untold:
-            return f"{needs}. Cannot verify whether the key is in {' or '.join(self.untold)}"
-        return f"{needs}. This is not {self.key_in_use}"
+            return f"{requirement}. Cannot verify whether the key is in {' or '.join(self.untold)}"
+        return f"{requirement}. This is not {self.key_in_use}"
 
     @property
     def next_step(self) -> str:
@@ -81,11 +81,9 @@ class NeededKey:
             "Keep the private key as long as any snapshot needs it. To see why each snapshot is kept, run:",
             ShellCommand("etcd-dr snapshot prune --dry-run"),
         )
-        return (
-            keep
-            if self.is_at_hand is None
-            else hint(keep, "To decrypt these snapshots on this machine, also specify that key with --identity FILE.")
-        )
+        if self.is_at_hand is None:
+            return keep
+        return hint(keep, "To decrypt these snapshots on this machine, also specify that key with --identity FILE.")
 
 
 def derive_recipients(keys: KeysAtHand, snapshot: Snapshot | None) -> tuple[str, ...]:
@@ -98,44 +96,53 @@ def derive_recipients(keys: KeysAtHand, snapshot: Snapshot | None) -> tuple[str,
 
 
 def missing_for_the_next(snapshots: Sequence[Snapshot], keys: KeysAtHand) -> frozenset[str]:
-    """Return the recipients of the next snapshot, where they were changed and no key at hand is one
-    of theirs; else nothing."""
+    """Return the configured recipients if they have changed and match no available key, otherwise an empty set."""
     newest = recipients_of(snapshots[-1].manifest.stages) if snapshots else frozenset()
-    is_known = keys.recipients and not keys.untold
-    return frozenset() if not is_known or keys.next_recipients & (newest | keys.recipients) else keys.next_recipients
+    if not keys.recipients or keys.untold:
+        return frozenset()
+    return frozenset() if keys.next_recipients & (newest | keys.recipients) else keys.next_recipients
 
 
 def needed_keys(
     snapshots: Sequence[Snapshot], keys: KeysAtHand = NO_KEYS, *, in_use: frozenset[str] | None = None
 ) -> tuple[NeededKey, ...]:
-    """Return the fewest keys that open what those at hand do not, the one for most snapshots first.
+    """Return the additional keys needed to decrypt all snapshots, starting with the key that decrypts the most.
 
-    `snapshots` are oldest first. Those whose data are gone need none. `in_use`: what stands for the keys where none is
-    at hand; None: the recipients of the next snapshot, else of the newest encrypted one.
+    `snapshots` are ordered oldest first, and snapshots with missing data are ignored. If no identity is available, the
+    keys for `in_use` are assumed to exist. The default is the configured recipients, or else those of the newest
+    encrypted snapshot.
     """
     if in_use is None:
-        newest = next((each.locks for each in reversed(snapshots) if each.locks), ())
+        newest = next((snapshot.locks for snapshot in reversed(snapshots) if snapshot.locks), ())
         in_use = keys.next_recipients or frozenset().union(*newest)
-    at_hand = keys.recipients or in_use
-    locked = [(each, lock) for each in snapshots for lock in each.locks if lock.isdisjoint(at_hand)]
-    closed = [(each, lock) for each, lock in locked if each.data is not DataPresence.MISSING]
-    found = []
-    while closed:
-        most = Counter(recipient for _, lock in closed for recipient in lock)
-        best = max(sorted(most), key=lambda recipient: most[recipient])
-        opened = [(each, lock) for each, lock in closed if best in lock]
-        closed = [(each, lock) for each, lock in closed if best not in lock]
-        found.append(
+    available = keys.recipients or in_use
+    if keys.next_recipients:
+        key_in_use = "the key that matches encryption.recipients"
+    else:
+        key_in_use = "the key used for the newest snapshot"
+
+    remaining = [
+        (snapshot, recipients)
+        for snapshot in snapshots
+        for recipients in snapshot.locks
+        if recipients.isdisjoint(available) and snapshot.data is not DataPresence.MISSING
+    ]
+
+    needed = []
+    while remaining:
+        counts = Counter(recipient for _, recipients in remaining for recipient in recipients)
+        best = max(sorted(counts), key=lambda recipient: counts[recipient])
+        decryptable = [(snapshot, recipients) for snapshot, recipients in remaining if best in recipients]
+        remaining = [(snapshot, recipients) for snapshot, recipients in remaining if best not in recipients]
+        needed.append(
             NeededKey(
-                recipients=tuple(sorted(frozenset.intersection(*(lock for _, lock in opened)))),
-                snapshot_ids=tuple(dict.fromkeys(each.summary.id for each, _ in opened)),
+                recipients=tuple(sorted(frozenset.intersection(*(recipients for _, recipients in decryptable)))),
+                snapshot_ids=tuple(dict.fromkeys(snapshot.summary.id for snapshot, _ in decryptable)),
                 total=len(snapshots),
-                newest_at=opened[-1][0].taken_at,
+                newest_at=decryptable[-1][0].taken_at,
                 is_at_hand=False if keys.recipients and not keys.untold else None,
                 untold=keys.untold,
-                key_in_use="the key that matches encryption.recipients"
-                if keys.next_recipients
-                else "the key used for the newest snapshot",
+                key_in_use=key_in_use,
             )
         )
-    return tuple(found)
+    return tuple(needed)

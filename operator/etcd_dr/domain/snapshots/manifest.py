@@ -1,8 +1,7 @@
-"""The manifest: what is known about one snapshot, written once, last, as the commit point.
+"""The snapshot manifest. It is written once, after all other objects, and commits the snapshot.
 
-- It is read and written as all records are (domain/records.py).
-- Ids are lowercase hex text (JSON numbers lose bits past 2^53); times are aware UTC; sizes are bytes.
-- No key material, ever: stages carry recipients (public) and parameters only.
+IDs are lowercase hexadecimal strings, because JSON numbers lose precision above 2^53. Times are in UTC, and sizes are
+in bytes. A manifest never contains private keys.
 """
 
 from __future__ import annotations
@@ -11,26 +10,25 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from shlex import quote
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, AwareDatetime, Field, NonNegativeInt
 
+from etcd_dr.domain.cluster import id_text, parse_id_text
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 
-if TYPE_CHECKING:
-    from etcd_dr.domain.stored_membership import MisrecordedMember
-
-MAX_MANIFEST_BYTES = 1 << 20  # a manifest has a few KB; a larger object is not one, and is not read
+MAX_MANIFEST_BYTES = 1 << 20  # A typical manifest has a few KB. Larger objects than this are not read.
 SAFETY_LABEL = "recovery.safety"
 """The label of a snapshot that a recovery took to preserve the state that it was about to replace."""
 NO_TRAILER = "no-trailer"
-"""The first stage of a database that never had etcd's trailer: whoever opens it adds the SHA-256 of its bytes."""
+"""The stage name for a database without etcd's checksum trailer. The reader must append the SHA-256."""
 _OF_A_PLUGIN = re.compile(r"age1([a-z0-9+._-]+)1[ac-hj-np-z02-9]+", re.IGNORECASE)
-"""The letters behind the last `1` of a key are no `1` themselves, so between two of them stands a name."""
+"""Matches `age1<plugin>1<data>`. Bech32 data never contains a `1`, so the last `1` ends the plugin name."""
 _YOUNG = timedelta(days=7)
 
 
@@ -44,7 +42,7 @@ class StoredHashKv(StoredRecord):
 
 
 class MisrecordedEntry(StoredRecord):
-    """A member that the database's own list is wrong about (domain/health/membership.py)."""
+    """A member whose record in the database does not match its actual state in the cluster."""
 
     id: str
     name: str
@@ -88,15 +86,12 @@ class DatabaseFacts(StoredRecord):
 
     @property
     def misrecorded_members(self) -> tuple[MisrecordedMember, ...]:
-        """Those of a kind that is known here."""
-        from etcd_dr.domain.cluster import parse_id_text  # noqa: PLC0415 - a list of snapshots knows no members
-        from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember  # noqa: PLC0415 - likewise
-
+        """The entries of `misrecorded` that have a valid ID and a state that this release recognizes."""
         kinds = {kind.value: kind for kind in Misrecorded}
         return tuple(
-            MisrecordedMember(member_id, each.name, kinds[each.is_really])
-            for each in self.misrecorded or ()
-            if each.is_really in kinds and (member_id := parse_id_text(each.id)) is not None
+            MisrecordedMember(member_id, entry.name, kinds[entry.is_really])
+            for entry in self.misrecorded or ()
+            if entry.is_really in kinds and (member_id := parse_id_text(entry.id)) is not None
         )
 
 
@@ -112,20 +107,21 @@ class StageFacts(StoredRecord):
 
 
 def recipients_of(stages: Sequence[StageFacts]) -> frozenset[str]:
-    """Return the public keys that something is encrypted to; empty where it is not encrypted, or they
-    are not recorded."""
-    found: set[str] = set()
+    """Return the age recipients in the stages. The set is empty if the data is unencrypted or none were recorded."""
+    recipients: set[str] = set()
     for stage in stages:
-        named = stage.parameters.get("recipients", ()) if stage.name == "age" else ()
-        found.update(named if isinstance(named, tuple) else (str(named),))
-    return frozenset(found)
+        value = stage.parameters.get("recipients", ()) if stage.name == "age" else ()
+        recipients.update(value if isinstance(value, tuple) else (str(value),))
+    return frozenset(recipients)
 
 
 def plugin_of(recipient: str) -> str:
-    """Return the name of the age plug-in that a recipient is for (`age1yubikey1…`), `pq` for a post-quantum one; empty:
-    age itself and SSH have it."""
-    found = _OF_A_PLUGIN.fullmatch(recipient)
-    return found[1].lower() if found else ""
+    """Return the plugin name in an age recipient, such as `yubikey`, or `pq` for a post-quantum recipient.
+
+    Returns an empty string for native age recipients and SSH keys.
+    """
+    match = _OF_A_PLUGIN.fullmatch(recipient)
+    return match[1].lower() if match else ""
 
 
 class CompanionEntry(StoredRecord):
@@ -145,7 +141,7 @@ class MissingCompanion(StoredRecord):
 
 
 class CompanionsFacts(StoredRecord):
-    """What is known of the object `companions`. Its plain form is a tar archive."""
+    """The metadata of the `companions` object, which contains a tar archive of the companion files."""
 
     plain_digest: Digest
     plain_size_bytes: NonNegativeInt
@@ -161,7 +157,7 @@ class CompanionsFacts(StoredRecord):
 
 
 class KeyFileTrial(StoredRecord):
-    """How many of a snapshot's encrypted values a key file of the API server opens."""
+    """The result of testing an API server key file against a sample of the snapshot's encrypted values."""
 
     name: str
     """The file's name in the format for companion files, even if the file is not stored."""
@@ -186,37 +182,38 @@ class TopologyMember(StoredRecord):
 
 
 def membership_options(topology: Sequence[TopologyMember], token: str) -> dict[str, tuple[str, ...]]:
-    """Return for each voter, by its name, the options of `snapshot restore` that make it a member of one cluster again.
+    """Map each voting member's name to the `snapshot restore` options that restore it into a common cluster.
 
-    Without them each would begin a cluster of its own. The `token` tells the new cluster from the one that was lost.
+    Without these options, each member would form a separate cluster. `token` distinguishes the new cluster from the old
+    one.
     """
-    voters = sorted((m for m in topology if not m.is_learner and m.name and m.peer_urls), key=lambda m: m.name)
-    initial = ",".join(f"{m.name}={url}" for m in voters for url in m.peer_urls) or "NAME=PEER-URL,..."
-    own = {m.name: ",".join(m.peer_urls) for m in voters} or {"NAME": "PEER-URL"}
-    return {name: _options(name, urls, initial=initial, token=token) for name, urls in own.items()}
+    voters = [member for member in topology if not member.is_learner and member.name and member.peer_urls]
+    voters.sort(key=lambda member: member.name)
+    initial = ",".join(f"{member.name}={url}" for member in voters for url in member.peer_urls) or "NAME=PEER-URL,..."
+    peer_urls = {member.name: ",".join(member.peer_urls) for member in voters} or {"NAME": "PEER-URL"}
+    return {name: _options(name, urls, initial=initial, token=token) for name, urls in peer_urls.items()}
 
 
 def _options(name: str, urls: str, *, initial: str, token: str) -> tuple[str, ...]:
-    said = {
+    options = {
         "name": name,
         "initial-advertise-peer-urls": urls,
         "initial-cluster": initial,
         "initial-cluster-token": token,
     }
-    # names come from a bucket, and people paste them
-    return tuple(f"--{option} {quote(''.join(filter(str.isprintable, word)))}" for option, word in said.items())
+    # The values come from an untrusted store, and users paste the options into a shell.
+    return tuple(f"--{option} {quote(''.join(filter(str.isprintable, value)))}" for option, value in options.items())
 
 
-def have_no_member_in_common(one: Iterable[TopologyMember], other: Iterable[TopologyMember]) -> bool:
-    """Whether the members of two clusters share no id, name or peer URL; where nothing is known of
-    one, the answer is no."""
-    known = set(member_marks(one))
-    own = set(member_marks(other))
-    return bool(known) and bool(own) and known.isdisjoint(own)
+def have_no_member_in_common(members: Iterable[TopologyMember], other_members: Iterable[TopologyMember]) -> bool:
+    """Return whether two member lists share no ID, name or peer URL. Returns False if either list is empty."""
+    identifiers = set(member_marks(members))
+    other_identifiers = set(member_marks(other_members))
+    return bool(identifiers) and bool(other_identifiers) and identifiers.isdisjoint(other_identifiers)
 
 
 def member_marks(topology: Iterable[TopologyMember]) -> Iterator[tuple[str, str]]:
-    """Yield what the members of a cluster are known by: a recovery changes some of it, and never all."""
+    """Yield the IDs, names and peer URLs of the members. A recovery changes some of them, but never all."""
     for member in topology:
         yield "id", member.id
         if member.name:
@@ -239,8 +236,9 @@ class SourceFacts(StoredRecord):
 
 
 class WatchedFile(StoredRecord):
-    """A file that another tool wrote, and that stays where it is: the data of a snapshot that we only
-    watch (docs/how-to/monitor-external-backups.md)."""
+    """A backup file that another tool wrote. etcd-dr monitors the file in its original location (see
+    docs/how-to/monitor-external-backups.md).
+    """
 
     store: str
     """The URL of the store that contains the file, for display only."""
@@ -262,15 +260,14 @@ class EarlierSnapshot(StoredRecord):
 
 
 class LateTime(StoredRecord):
-    """A time in which the store did not have what was written: nothing younger than `since` was there
-    until the end of it."""
+    """A period in which changes did not reach the store. No write after `since` was stored before `until`."""
 
     since: AwareDatetime
     until: AwareDatetime
 
 
 class ComparedChanges(StoredRecord):
-    """What the log of changes and this snapshot say of the same revisions, record by record."""
+    """The result of comparing the change log with a snapshot, record by record."""
 
     stretch: str
     """The ID of the snapshot from which this recording started."""
@@ -291,7 +288,7 @@ class ComparedChanges(StoredRecord):
 
     @property
     def agreed_after(self) -> int | None:
-        """The revision from which on the log led to the snapshot; None: it did not."""
+        """The revision after which the change log matches the snapshot, or None if it does not match."""
         return self.after if self.agrees else None
 
 
@@ -303,7 +300,7 @@ def _snapshot_id(text: str) -> str:
 
 
 def _possible(time: datetime) -> datetime:
-    """Leave room to reckon with it: at the ends of the calendar a difference or a time zone may be an error."""
+    """Reject extreme years, which could overflow in date arithmetic or time zone conversions."""
     if not 1000 <= time.year < 3000:
         raise ValueError(f"has an invalid year: {time.year}")
     return time
@@ -379,15 +376,15 @@ class Manifest(StoredRecord):
         return SAFETY_LABEL in self.labels
 
     def is_of(self, members: Collection[int], *, raft_index: int, at: datetime) -> bool:
-        """Whether it was taken of the cluster that has these members now, by their ids alone.
+        """Return whether the snapshot belongs to the cluster that currently has the given member IDs.
 
-        Two in common are proof: whoever joins gets an id made of the moment. A first member's follows from its address,
-        and a cluster made anew there has it too: then the log must be long enough for this revision, and the snapshot
-        young. After a recovery that raised revisions it is not, and a person is asked: a short log is soon overtaken by
-        any other.
+        Two matching IDs are conclusive, because the ID of a joining member depends on the time. The first member's ID
+        depends on its address, so an unrelated cluster can have the same ID. A single match therefore also requires a
+        recent snapshot and a Raft index that is at least the snapshot's revision.
+
+        After a revision bump, that test fails and the user must confirm. Comparing Raft indexes instead would be
+        unsafe, because any cluster soon overtakes the short log of a restored one.
         """
-        from etcd_dr.domain.cluster import id_text  # noqa: PLC0415 - a list of snapshots knows no members
-
         common = {member.id for member in self.topology} & set(map(id_text, members))
         if len(common) != 1:
             return len(common) > 1

@@ -1,19 +1,19 @@
-"""Which member serves a snapshot, and which members it is compared with: decisions with their reasons.
+"""Chooses the member that serves a snapshot, and the members that the snapshot is verified against.
 
-For the snapshot, in order:
-1. Only a configured member that answered, of the expected cluster, that can serve Snapshot at all (a learner: since
-   3.4.28 and 3.5.0) and has no CORRUPT alarm. A second endpoint of the same member is not another member.
-2. With quorum: only a member that has applied what the quorum had when the question was asked, so that a snapshot is
-   never older than a write that was acknowledged before it began (etcd #14412). Learners before followers before the
-   leader, because the load of a snapshot hurts least there; equal ones in the configured order.
-3. Without quorum: the member that has applied most, whatever its role, and the choice says so.
-4. A member that the user named is taken although 2 and 3 speak against it; the choice says that they do.
-5. A gRPC proxy selects the member itself. It is the last choice, and its snapshot has no known source.
+The source is chosen as follows:
 
-For HashKV, which holds up reads and writes of the member while it runs (etcd's mvcc, hashByRev): voters only, because a
-learner refuses it; other followers first, because another replica proves most, then the source unless it leads; the
-leader only where nothing else can give what is needed. Above the size limit one other follower is asked and no one
-else.
+1. A candidate must be configured, reachable, part of the expected cluster and free of CORRUPT alarms. A learner needs
+   etcd 3.4.28, 3.5.0 or later. A member with several endpoints counts once.
+2. With quorum, a candidate must have reached the quorum's revision, so that the snapshot contains every write that was
+   acknowledged before it started (etcd #14412). To minimize the impact, learners are preferred, then followers, then
+   the leader. Ties keep the configured order.
+3. Without quorum, the member with the highest applied index is used, with a warning.
+4. A member that the user specified overrides rules 2 and 3, with a warning.
+5. A gRPC proxy is the last choice, because the member that it forwards to is unknown.
+
+HashKV blocks a member's reads and writes (`hashByRev` in etcd's mvcc), and learners reject it. Other followers are
+queried first, because an independent replica is the best evidence. The source comes next, and the leader is the last
+resort. For a large database, only one follower is queried.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _CORRUPT_ALARM = re.compile(r"memberID:(\d{1,20})\s+alarm:CORRUPT", re.ASCII)
 
 
 class Role(IntEnum):
-    """In the order in which members are preferred as a source."""
+    """A member's Raft role. Lower values are preferred as a snapshot source."""
 
     LEARNER = 0
     FOLLOWER = 1
@@ -45,10 +45,10 @@ class Role(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class ObservedMember:
-    """What one endpoint said: either `status` or `failure` is there.
+    """The result of querying one endpoint. Either `status` or `failure` is set.
 
-    `revision` is the newest one it is known to have applied: its status', or that of a read it served. An endpoint
-    that is not configured was found in the member list: it may witness a proof and never serves a snapshot.
+    `revision` is the highest revision in the member's status or read responses. An endpoint that was discovered instead
+    of configured can be used for verification, but not as a snapshot source.
     """
 
     endpoint: str
@@ -60,12 +60,12 @@ class ObservedMember:
 
     @property
     def label(self) -> str:
-        """The member's name where it is known, its endpoint otherwise."""
+        """The member's name, or its endpoint if the name is unknown."""
         return self.member.name if self.member and self.member.name else self.endpoint
 
     @property
     def id(self) -> int | None:
-        """The member's id, once it has answered."""
+        """The member ID, or None if the endpoint did not respond."""
         return self.status.member_id if self.status else None
 
     @property
@@ -90,7 +90,7 @@ class ObservedMember:
 
 @dataclass(frozen=True, slots=True)
 class RankedMember:
-    """A member, why it may serve the snapshot or may not, and what to be wary of."""
+    """A member with the reason why it was accepted or rejected as a snapshot source."""
 
     observed: ObservedMember
     reason: str
@@ -105,7 +105,7 @@ class RankedMember:
 
 @dataclass(frozen=True, slots=True)
 class MemberChoice:
-    """`candidates` are tried in this order, `refused` are not. `quorum_revision` is None where no quorum answered."""
+    """The possible snapshot sources in order of preference, and the rejected members."""
 
     candidates: tuple[RankedMember, ...]
     refused: tuple[RankedMember, ...]
@@ -124,25 +124,26 @@ def choose_member(
     max_applied_lag: int = 1000,
     named_endpoint: str | None = None,
 ) -> MemberChoice:
-    """Return who may serve a snapshot, best first, and who may not. `cluster_ids` empty: any cluster is right."""
+    """Rank the members as snapshot sources. If `cluster_ids` is empty, members of any cluster are accepted."""
     candidates: list[RankedMember] = []
-    refused: list[RankedMember] = []
-    for observed in (
-        m for m in members if (m.is_configured if named_endpoint is None else m.endpoint == named_endpoint)
-    ):
-        objection = _objection(observed, cluster_ids) or _twin_of(observed, candidates)
-        behind = "" if objection else _behind(observed, quorum_revision, max_applied_lag)
-        if objection or (behind and named_endpoint is None):
-            refused.append(RankedMember(observed, objection or behind))
+    rejected: list[RankedMember] = []
+    for observed in members:
+        is_selected = observed.is_configured if named_endpoint is None else observed.endpoint == named_endpoint
+        if not is_selected:
+            continue
+        rejection = _objection(observed, cluster_ids) or _twin_of(observed, candidates)
+        lag_reason = "" if rejection else _behind(observed, quorum_revision, max_applied_lag)
+        if rejection or (lag_reason and named_endpoint is None):
+            rejected.append(RankedMember(observed, rejection or lag_reason))
         else:
-            candidates.append(_candidate(observed, quorum_revision, behind))
+            candidates.append(_candidate(observed, quorum_revision, lag_reason))
 
     def order(candidate: RankedMember) -> tuple[bool, int, int]:
         if quorum_revision is not None:
             return candidate.observed.is_proxy, candidate.observed.role, 0
         return candidate.observed.is_proxy, -candidate.status.raft_applied_index, -candidate.observed.revision
 
-    return MemberChoice(tuple(sorted(candidates, key=order)), tuple(refused), quorum_revision)
+    return MemberChoice(tuple(sorted(candidates, key=order)), tuple(rejected), quorum_revision)
 
 
 def _objection(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
@@ -155,20 +156,18 @@ def _objection(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
     version = observed.version
     if status.is_learner and version is not None and not version.learner_serves_snapshots:
         return f"a learner on etcd {version} cannot serve snapshots (requires 3.4.28, 3.5.0 or later)"
-    # Every member reports the alarms of all.
-    alarmed = {int(found) for text in status.errors for found in _CORRUPT_ALARM.findall(text)}
+    # Each member reports the alarms of the entire cluster.
+    alarmed = {int(member_id) for text in status.errors for member_id in _CORRUPT_ALARM.findall(text)}
     if alarmed and observed.is_proxy:
         return "the endpoint is a gRPC proxy and may forward the request to a member that has a CORRUPT alarm"
     return "the member has a CORRUPT alarm" if status.member_id in alarmed else ""
 
 
 def _twin_of(observed: ObservedMember, candidates: list[RankedMember]) -> str:
-    twins = [
-        c.observed.endpoint
-        for c in candidates
-        if observed.status and observed.status.member_id and observed.status.member_id == c.status.member_id
-    ]
-    return f"same member as {twins[0]}" if twins else ""
+    for candidate in candidates:
+        if observed.id and observed.id == candidate.status.member_id:
+            return f"same member as {candidate.observed.endpoint}"
+    return ""
 
 
 def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_lag: int) -> str:
@@ -181,11 +180,9 @@ def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_l
             f"{quorum_revision}"
         )
     lag = status.raft_index - status.raft_applied_index
-    return (
-        f"the member has {count(lag, 'unapplied raft entry', 'unapplied raft entries')}"
-        if lag > max_applied_lag
-        else ""
-    )
+    if lag > max_applied_lag:
+        return f"the member has {count(lag, 'unapplied raft entry', 'unapplied raft entries')}"
+    return ""
 
 
 def proxy_candidate(observed: ObservedMember) -> RankedMember:
@@ -197,8 +194,8 @@ def proxy_candidate(observed: ObservedMember) -> RankedMember:
     return RankedMember(observed.as_proxy(), "gRPC proxy, source member unknown", (warning,))
 
 
-def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: str) -> RankedMember:
-    warnings = [f"using {observed.label} as requested, although it is lagging: {behind}"] if behind else []
+def _candidate(observed: ObservedMember, quorum_revision: int | None, lag_reason: str) -> RankedMember:
+    warnings = [f"using {observed.label} as requested, although it is lagging: {lag_reason}"] if lag_reason else []
     version = observed.version
     if version is not None and version.may_send_another_file:
         warnings.append(
@@ -227,7 +224,10 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: st
 
 
 def _progress(observed: ObservedMember) -> str:
-    """Say how far the member has come; Talos does not show revisions, and an old one shows some roles nothing."""
+    """Describe the member's revision or Raft index, or return an empty string if both are unknown.
+
+    Talos does not report revisions, and old Talos versions also hide the index from some roles.
+    """
     if observed.revision or observed.status is None:
         return f"revision {observed.revision}"
     return f"raft index {observed.status.raft_applied_index}" if observed.status.raft_applied_index else ""
@@ -235,11 +235,11 @@ def _progress(observed: ObservedMember) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Witnesses:
-    """Who is asked, in order, until `wanted` of them gave a usable answer.
+    """The members to query for HashKV, in order, until `wanted` of them have returned a usable hash.
 
-    `last_resort` is the leader, asked when the others gave nothing that counts. `needs_another` says that only an
-    answer of a member other than the source makes the proof whole, because there are others. `spared` is the leader
-    where the database is too large to ask it: writes would wait for seconds.
+    `last_resort` is the leader, which is queried only if the others are not sufficient. For a large database, the
+    leader is in `skipped_leader` instead, because hashing would block writes for seconds. `needs_another` means that
+    the verification requires a hash from a member other than the source.
     """
 
     in_order: tuple[ObservedMember, ...]
@@ -259,21 +259,21 @@ def choose_witnesses(
     wanted: int,
     by_copy: bool = False,
 ) -> Witnesses:
-    """Return who may be asked about a snapshot. `source_id` is the member that it came from, None: not known.
+    """Choose the members to verify a snapshot against. `source_id` is None if the source member is unknown.
 
-    `by_copy`: a member answers with a second copy of its data. Another copy of the source says nothing new, and a
-    member whose id is not known (0) may be the source.
+    With `by_copy`, each hash is computed from a second snapshot. Another copy from the source would add no evidence, so
+    the source and members with an unknown ID (0) are excluded.
     """
     voters = _distinct_voters(members, cluster_id)
     if by_copy:
-        voters = tuple(m for m in voters if m.id and source_id and m.id != source_id)
-    followers = [m for m in voters if m.role is Role.FOLLOWER]
-    others = tuple(m for m in followers if m.id != source_id)
-    itself = tuple(m for m in followers if m.id == source_id)
-    learners = {m.id for m in members if m.role is Role.LEARNER}
-    leader = next((m for m in voters if m.role is Role.LEADER), None)
+        voters = tuple(member for member in voters if member.id and source_id and member.id != source_id)
+    followers = [member for member in voters if member.role is Role.FOLLOWER]
+    others = tuple(member for member in followers if member.id != source_id)
+    source = tuple(member for member in followers if member.id == source_id)
+    learners = {member.id for member in members if member.role is Role.LEARNER}
+    leader = next((member for member in voters if member.role is Role.LEADER), None)
     return Witnesses(
-        in_order=(others or itself) if is_large else others + itself,
+        in_order=(others or source) if is_large else others + source,
         last_resort=None if is_large else leader,
         spared=leader if is_large else None,
         wanted=1 if is_large else wanted,
@@ -282,22 +282,25 @@ def choose_witnesses(
 
 
 def _distinct_voters(members: tuple[ObservedMember, ...], cluster_id: int) -> tuple[ObservedMember, ...]:
-    """Return each voter of the cluster once; a member may have several endpoints."""
-    found: dict[int, ObservedMember] = {}
+    """Return the cluster's voting members, deduplicated by ID because a member can have several endpoints."""
+    voters: dict[int, ObservedMember] = {}
     for member in members:
         status = member.status
         if status is not None and not (status.is_learner or status.via_proxy) and status.cluster_id == cluster_id:
-            found.setdefault(status.member_id, member)
-    return tuple(found.values())
+            voters.setdefault(status.member_id, member)
+    return tuple(voters.values())
 
 
 def no_candidate(choice: MemberChoice, *, platform: str) -> EtcdError:
-    """Return why no member can serve; what all of them refuse alike (TLS, rights) is the matter, not the members."""
-    reasons = {r.observed.label: r.reason for r in choice.refused}
-    refusals = "; ".join(f"{label}: {reason}" for label, reason in reasons.items())
+    """Return the error to raise if no member can serve a snapshot.
+
+    If all members failed with a TLS error, or all with a permission error, that error type is used.
+    """
+    reasons = {member.observed.label: member.reason for member in choice.refused}
+    details = "; ".join(f"{label}: {reason}" for label, reason in reasons.items())
     if len(set(reasons.values())) == 1 and len(reasons) > 1:
-        refusals = f"all members: {next(iter(reasons.values()))}"
-    failures = [r.observed.failure or Failure("", "") for r in choice.refused]
+        details = f"all members: {next(iter(reasons.values()))}"
+    failures = [member.observed.failure or Failure("", "") for member in choice.refused]
     codes = {failure.code for failure in failures}
     kind = next((kind for kind in (TlsRefused, AccessDenied) if codes == {kind.code}), NoUsableMember)
     next_step = hint("Check the health of the members:", ShellCommand("etcd-dr health"))
@@ -310,10 +313,8 @@ def no_candidate(choice: MemberChoice, *, platform: str) -> EtcdError:
         )
     if kind is not NoUsableMember:
         next_step = failures[0].next_step or next_step
-    return kind(
-        f"the only member that was contacted cannot serve a snapshot ({refusals})"
-        if len(reasons) == 1
-        else f"none of the {len(reasons)} members can serve a snapshot ({refusals})",
-        next_step=next_step,
-        context=reasons,
-    )
+    if len(reasons) == 1:
+        message = f"the only member that was contacted cannot serve a snapshot ({details})"
+    else:
+        message = f"none of the {len(reasons)} members can serve a snapshot ({details})"
+    return kind(message, next_step=next_step, context=reasons)

@@ -1,13 +1,13 @@
-"""Where a cluster began anew without its data: an empty etcd was started in the place of one that was lost.
+"""Detects a cluster reset, in which a lost cluster was bootstrapped again without its data.
 
-- The last proven snapshot from before is the newest good one then: for plans, drills, retention, and who says
-  `latest-verified`. What is saved of the new cluster is kept beside it, and used where a person names it.
-- Manifests tell it: another history, fewer keys, and a log that has an entry for each revision. A restore begins a new
-  log, so what was restored, by whatever means, is no new beginning. Nor is a mass deletion, which goes on with the
-  history (domain/snapshots/tripwire.py).
-- The cluster may have been emptied on purpose. So the new one counts once it has about as many keys, once a person has
-  pinned a snapshot of it or saved one with `--accept-new-cluster-id`, and after a month.
-- A file that was imported by hand has no part in this: whoever put it there knows what it is.
+A snapshot indicates a reset if it has a different history, fewer keys and a Raft entry for every revision. A restored
+cluster has too few entries to qualify, and a mass deletion continues the same history. Manual imports are ignored.
+
+Until the reset is resolved, recovery plans, drills, retention and `latest-verified` use the last verified snapshot from
+before it. Snapshots of the new cluster are kept, but must be selected explicitly.
+
+A reset may be intentional. It is resolved when the new cluster has about as many keys as the old one, when a user pins
+one of its snapshots or saves one with `--accept-new-cluster-id`, or after 30 days.
 """
 
 from __future__ import annotations
@@ -15,30 +15,29 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
+from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.cluster_content import Likeness
 from etcd_dr.domain.snapshots.manifest import have_no_member_in_common
 from etcd_dr.domain.snapshots.raised_revisions import is_one_history, written_by
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 
-if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.snapshot import Snapshot
-
 UNWRITTEN = 1
-"""The revision of a cluster in which nothing was ever written."""
+"""The revision of a cluster that has never been written to."""
 _ABOUT_ALL = 0.8
-"""What a recovery brings back at least. The rest was written since its snapshot, or has expired."""
+"""The minimum fraction of keys that a recovery is expected to restore. The others may be newer or have expired."""
 _SETTLED = timedelta(days=30)
 _IN_FLIGHT = 10
-"""A member tells its revision and its index a moment apart."""
+"""A tolerance in Raft entries, because a member does not read its revision and its applied index atomically."""
 
 
 @dataclass(frozen=True, slots=True)
 class NewBeginning:
-    """`last` is the last proven snapshot from before, `first` the first proven one from after.
+    """An event in which the cluster was bootstrapped again without its data.
 
-    `ended_by` is the first snapshot that shows that the cluster has its data again, or that the new cluster counts.
+    `last` and `first` are the verified snapshots immediately before and after the reset. `resolved_by` is the first
+    snapshot that has the data again, or with which the new cluster was accepted.
     """
 
     last: Snapshot
@@ -51,16 +50,16 @@ class NewBeginning:
 
     @property
     def words(self) -> str:
-        """What happened, for a person."""
-        had, has = (each.summary.live_keys for each in (self.last, self.first))
+        keys_before = self.last.summary.live_keys
+        keys_after = self.first.summary.live_keys
         return (
             f"the cluster has lost its data and was bootstrapped again with empty data. Snapshot {self.first.id} has "
-            f"only {count(has, 'key')}. The last snapshot from before the loss is {self.last.id}, with "
-            f"{count(had, 'key')}"
+            f"only {count(keys_after, 'key')}. The last snapshot from before the loss is {self.last.id}, with "
+            f"{count(keys_before, 'key')}"
         )
 
     def lacks_data(self, snapshot: Snapshot) -> bool:
-        """Whether a snapshot is of the new cluster while that does not count."""
+        """Return whether the snapshot was taken after this reset and the reset is still unresolved."""
         return not self.is_over and self.includes(snapshot)
 
     def includes(self, snapshot: Snapshot) -> bool:
@@ -71,106 +70,112 @@ class NewBeginning:
 
 
 def find_new_beginnings(snapshots: Iterable[Snapshot]) -> tuple[NewBeginning, ...]:
-    """Return all that these snapshots show; they are oldest first, and so is the answer. Only the
-    last one can be not over."""
-    found: list[NewBeginning] = []
+    """Return the resets in a chronological sequence of snapshots. Only the last reset can be unresolved."""
+    resets: list[NewBeginning] = []
     good: Snapshot | None = None
-    before: Snapshot | None = None
+    previous: Snapshot | None = None
     for snapshot in snapshots:
         if (
             not snapshot.is_proven
             or snapshot.summary.is_imported
-            or (before and _are_of_two_clusters(before, snapshot))
+            or (previous and _are_of_two_clusters(previous, snapshot))
         ):
             continue
         database = snapshot.summary
-        goes_on = before is None or is_one_history(before, snapshot)
-        is_restored = not goes_on and _is_restored(database.revision, database.consistent_index)
-        if before and found and not found[-1].is_over:
-            if _counts(snapshot, found[-1]) or (is_restored and _is_fewer(before, snapshot)):
-                found[-1] = replace(found[-1], ended_by=snapshot)
+        is_same_history = previous is None or is_one_history(previous, snapshot)
+        is_restored = not is_same_history and _is_restored(database.revision, database.consistent_index)
+        if previous and resets and not resets[-1].is_over:
+            if _counts(snapshot, resets[-1]) or (is_restored and _is_fewer(previous, snapshot)):
+                resets[-1] = replace(resets[-1], ended_by=snapshot)
                 good = snapshot
-        elif good is None or goes_on or is_restored or not _is_fewer(snapshot, good) or is_confirmed(snapshot):
+        elif good is None or is_same_history or is_restored or not _is_fewer(snapshot, good) or is_confirmed(snapshot):
             good = snapshot
         else:
-            found.append(NewBeginning(good, snapshot))
-        before = snapshot
-    return tuple(found)
+            resets.append(NewBeginning(good, snapshot))
+        previous = snapshot
+    return tuple(resets)
 
 
 def open_beginning(snapshots: Iterable[Snapshot]) -> NewBeginning | None:
-    """Return the one since which the cluster lacks its data; None: it has them, as far as snapshots show."""
-    found = find_new_beginnings(snapshots)
-    return found[-1] if found and not found[-1].is_over else None
+    """Return the reset after which the cluster still lacks its data, or None if there is none."""
+    resets = find_new_beginnings(snapshots)
+    return resets[-1] if resets and not resets[-1].is_over else None
 
 
 def newest_good(snapshots: Sequence[Snapshot]) -> Snapshot | None:
-    """Return the newest proven one that has the cluster's data: what a recovery would begin with."""
-    begun = open_beginning(snapshots)
-    return next((s for s in reversed(snapshots) if s.is_proven and not (begun and begun.lacks_data(s))), None)
+    """Return the newest verified snapshot that contains the cluster's data."""
+    reset = open_beginning(snapshots)
+    return next(
+        (
+            snapshot
+            for snapshot in reversed(snapshots)
+            if snapshot.is_proven and not (reset and reset.lacks_data(snapshot))
+        ),
+        None,
+    )
 
 
 def lacks_its_data(
-    good: Snapshot | None, begun: NewBeginning | None, *, cluster_id: int, revision: int, entries: int | None
+    good: Snapshot | None, reset: NewBeginning | None, *, cluster_id: int, revision: int, entries: int | None
 ) -> bool:
-    """Return whether data at hand is of a cluster that began without what `good` has, the newest good snapshot of it.
+    """Return whether a database belongs to a cluster that was bootstrapped without the data in snapshot `good`.
 
-    `begun` is what the snapshots show, and `entries` the index up to which the data's log was applied. A history that
-    was restored long ago, and of which nothing was saved since, looks the same.
+    `reset` is the catalog's unresolved reset, and `entries` is the database's applied Raft index. A cluster that was
+    restored long ago and never backed up since cannot be distinguished from a reset.
     """
-    from etcd_dr.domain.cluster import id_text  # noqa: PLC0415 - a list of snapshots knows no members
-
     if good is None or good.summary.is_imported or _is_restored(revision, entries):
         return False
-    then = good.summary
+    summary = good.summary
     is_same_id = good.summary.cluster_id in (None, id_text(cluster_id))
-    since = revision - then.revision
-    index = then.consistent_index
-    # A busy new cluster is soon at a higher revision, and its log had less beside what makes revisions.
-    has_entries = entries is None or index is None or since <= entries - index + _IN_FLIGHT
-    return begun is not None or not (is_same_id and since >= 0 and has_entries)
+    new_revisions = revision - summary.revision
+    index = summary.consistent_index
+    # A busy new cluster can overtake the old revision, but it then has too few Raft entries to be a continuation.
+    has_entries = entries is None or index is None or new_revisions <= entries - index + _IN_FLIGHT
+    return reset is not None or not (is_same_id and new_revisions >= 0 and has_entries)
 
 
 def _is_restored(revision: int, entries: int | None) -> bool:
-    """Whether data came out of a snapshot: its log has too few entries for its revisions. None: not
-    known, and so no."""
+    """Return whether a database has too few Raft entries for its revision, which means that it was restored.
+
+    Returns False if `entries` is unknown.
+    """
     return written_by(revision, entries=entries).after > UNWRITTEN
 
 
-def _counts(snapshot: Snapshot, begun: NewBeginning) -> bool:
-    is_settled = snapshot.taken_at - begun.first.taken_at >= _SETTLED
-    return is_settled or is_confirmed(snapshot) or not _is_fewer(snapshot, begun.last)
+def _counts(snapshot: Snapshot, reset: NewBeginning) -> bool:
+    is_settled = snapshot.taken_at - reset.first.taken_at >= _SETTLED
+    return is_settled or is_confirmed(snapshot) or not _is_fewer(snapshot, reset.last)
 
 
 def _is_fewer(snapshot: Snapshot, other: Snapshot) -> bool:
-    """Compare keys, without events where both snapshots tell how many those are.
+    """Return whether `snapshot` has significantly fewer keys than `other`, excluding Events if both counted them.
 
-    A new Kubernetes makes hundreds of keys by itself. Its namespace `kube-system` is another one, and
-    then any loss counts.
+    A new Kubernetes cluster creates hundreds of keys automatically. If the `kube-system` namespace has a different
+    identity, any decrease is therefore significant.
     """
-    has = snapshot.lasting_keys
-    had = other.lasting_keys
-    if has is None or had is None:
-        has = snapshot.summary.live_keys
-        had = other.summary.live_keys
-    return has < (had if _is_other_kubernetes(snapshot, other) else _ABOUT_ALL * had)
+    keys = snapshot.lasting_keys
+    other_keys = other.lasting_keys
+    if keys is None or other_keys is None:
+        keys = snapshot.summary.live_keys
+        other_keys = other.summary.live_keys
+    return keys < (other_keys if _is_other_kubernetes(snapshot, other) else _ABOUT_ALL * other_keys)
 
 
 def _is_other_kubernetes(snapshot: Snapshot, other: Snapshot) -> bool:
-    known = other.content
-    own = snapshot.content
-    if known is None or own is None:
+    other_content = other.content
+    content = snapshot.content
+    if other_content is None or content is None:
         return False
-    return known.likeness(own, cluster=snapshot.summary.cluster, records_at=lambda _: {}) is Likeness.OTHER
+    return other_content.likeness(content, cluster=snapshot.summary.cluster, records_at=lambda _: {}) is Likeness.OTHER
 
 
 def is_confirmed(snapshot: Snapshot) -> bool:
-    """Whether a person stands up for its data. The tripwire pins, too."""
+    """Return whether a user confirmed or pinned the snapshot. Automatic pins after a mass deletion do not count."""
     return snapshot.summary.is_confirmed or (snapshot.pin is not None and snapshot.pin.fall is None)
 
 
-def _are_of_two_clusters(one: Snapshot, other: Snapshot) -> bool:
-    """Whether these are files of another tool that keeps several clusters in one place."""
-    if one.summary.watched is None or other.summary.watched is None:
+def _are_of_two_clusters(snapshot: Snapshot, other: Snapshot) -> bool:
+    """Return whether the snapshots are external backups of different clusters that share a location."""
+    if snapshot.summary.watched is None or other.summary.watched is None:
         return False
-    return have_no_member_in_common(one.summary.external_topology, other.summary.external_topology)
+    return have_no_member_in_common(snapshot.summary.external_topology, other.summary.external_topology)

@@ -9,18 +9,22 @@ from pydantic import AwareDatetime, BeforeValidator
 
 from etcd_dr.domain.records import StoredRecord
 
-_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # an RFC 1123 label
+_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # An RFC 1123 label.
 _MOST_NAMESPACES = 3
 
 
 def is_namespace(name: object) -> bool:
-    """Return whether Kubernetes could have a namespace of this name, which is safe in a command then."""
+    """Return whether `name` is a valid Kubernetes namespace name, and therefore safe to use in a shell command."""
     return isinstance(name, str) and _NAMESPACE.fullmatch(name) is not None
 
 
-def some_namespaces(said: Any) -> tuple[str, ...]:
-    """Return what can be namespaces: whoever can write to the store must not write a command, nor hide the fall."""
-    return tuple(filter(is_namespace, said))[:_MOST_NAMESPACES] if isinstance(said, list | tuple) else ()
+def some_namespaces(value: Any) -> tuple[str, ...]:
+    """Return the first few valid namespace names in an untrusted value.
+
+    Invalid names are dropped instead of rejected, so that a tampered record can neither inject a command nor hide a
+    mass deletion.
+    """
+    return tuple(filter(is_namespace, value))[:_MOST_NAMESPACES] if isinstance(value, list | tuple) else ()
 
 
 class KeyFall(StoredRecord):
@@ -40,7 +44,7 @@ class KeyFall(StoredRecord):
 
     @property
     def percent(self) -> float:
-        """How much of all keys is gone, in percent."""
+        """The percentage of keys that were deleted."""
         return 100.0 * self.lost / self.keys_before if self.keys_before else 0.0
 
 

@@ -1,19 +1,18 @@
-"""Proofs: dated answers to "is this snapshot good?", at four levels, and what a drill measures.
+"""Snapshot verification results and drill measurements.
 
-- `stored`: the object read back from the store has the digest that was written.
-- `intact`: the sha256 trailer is right and every reachable page of the database was checked.
-- `consistent`: HashKV computed from the file equals HashKV of live members at the same (revision, compact revision).
-- `restorable`: a drill restored it, started a real etcd on it, and the hash was the same again.
+There are four verification levels:
 
-A proof is appended and never changed; one that failed is kept as evidence. `made_from` says from which bytes it was
-made: the scratch copy written while streaming, or the stored object fetched and decrypted. Its object is called
-`<level>-<time>-<token>.json`, so that a catalogue can be read with the newest proof of each level alone; names come
-back from a bucket and are hostile, so `parse` accepts exactly what `str` makes.
+- `stored`: The object read back from the store has the digest that was written.
+- `intact`: The SHA-256 trailer is correct, and every reachable database page is valid.
+- `consistent`: The file's HashKV matches that of live members at the same revision and compact revision.
+- `restorable`: A drill restored the snapshot, started etcd on it and got the same hash.
 
-A recovery needs the phases `fetching`, `verifying`, `restoring` and `starting`; their sum is the RTO that a drill
-measures. It leaves out what only people and the nodes add: noticing, deciding, stopping writers, copying data to the
-nodes. `comparing` is the drill's own work and no part of it. A drill from the scratch copy of a snapshot that was just
-taken fetches nothing, so it measures no RTO.
+Results are append-only, and failures are kept as evidence. Each is stored as `<level>-<time>-<token>.json`, so a reader
+can fetch only the newest result of each level.
+
+The RTO that a drill measures is the sum of `RECOVERY_PHASES`. It excludes the time to notice the failure, make a
+decision, stop the writers and copy data to the nodes. A drill of a scratch copy downloads nothing, so it measures no
+RTO.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING, Literal, Protocol, TypeVar
+from typing import Literal, Protocol, TypeVar
 
 from pydantic import AwareDatetime, ConfigDict, Field
 
@@ -31,9 +30,7 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import parse_time_text, time_text
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.records import StoredRecord
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.manifest import Manifest
 
 PhaseName = Literal["fetching", "verifying", "restoring", "starting", "comparing"]
 RECOVERY_PHASES: tuple[PhaseName, ...] = ("fetching", "verifying", "restoring", "starting")
@@ -41,7 +38,7 @@ _MOST_FINDINGS = 1000
 
 
 class ProofLevel(StrEnum):
-    """The levels in ascending order of what they prove; compare with `rank`."""
+    """The verification levels from weakest to strongest. Use `rank` to compare them."""
 
     STORED = "stored"
     INTACT = "intact"
@@ -57,7 +54,11 @@ HIGHEST_FIRST = tuple(reversed(ProofLevel))
 
 
 class ProofResult(StrEnum):
-    """`inconclusive`: the question could not be answered (members unreachable, revision compacted away)."""
+    """The outcome of a verification.
+
+    It is inconclusive if the check could not run, for example because members were unreachable or the revision was
+    compacted.
+    """
 
     PASSED = "passed"
     FAILED = "failed"
@@ -70,7 +71,7 @@ class ProofOrigin(StrEnum):
 
 
 class HashKvWitness(StoredRecord):
-    """What one live member answered when it was asked for the hash at the file's revision."""
+    """A live member's HashKV result at the snapshot's revision, and the hash computed from the file."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -82,9 +83,9 @@ class HashKvWitness(StoredRecord):
 
 
 class DrilledMoment(StoredRecord):
-    """What came of a moment between two snapshots, which was tried beside the snapshot that it begins with.
+    """The result of the point-in-time restore that a drill tested in addition to the snapshot.
 
-    It is no part of the proof's result: that is of the snapshot alone, for those who read no more than that.
+    It does not affect the verification result, which describes only the snapshot.
     """
 
     revision: int
@@ -99,7 +100,7 @@ class DrilledMoment(StoredRecord):
 
 
 class DrillRecord(StoredRecord):
-    """What a `restorable` proof keeps of its drill. Times are seconds; `phases` are in the order they were run."""
+    """The measurements of a drill. `phases` contains the duration of each phase in seconds, in execution order."""
 
     phases: Mapping[str, float]
     rto_seconds: float | None = None
@@ -115,7 +116,7 @@ class DrillRecord(StoredRecord):
 
     @property
     def meets_objective(self) -> bool | None:
-        """Whether the RTO is within the objective; None where either is not known."""
+        """Whether the measured recovery time meets the objective, or None if either is unknown."""
         if self.rto_seconds is None or self.objective_seconds is None:
             return None
         return self.rto_seconds <= self.objective_seconds
@@ -149,13 +150,13 @@ class Proof(StoredRecord):
         return self.result is ProofResult.PASSED
 
     def is_about(self, manifest: Manifest) -> bool:
-        """Whether the digests that it names are those of this snapshot."""
-        named = ((self.plain_digest, manifest.plain_digest), (self.stored_digest, manifest.stored_digest))
-        return all(own is None or own == theirs for own, theirs in named)
+        """Return whether every digest in this result matches the manifest."""
+        digests = ((self.plain_digest, manifest.plain_digest), (self.stored_digest, manifest.stored_digest))
+        return all(digest is None or digest == expected for digest, expected in digests)
 
 
 class DatedResult(Protocol):
-    """A proof, or what is left of one when its snapshot was removed."""
+    """The fields that a verification result has in common with its summaries."""
 
     @property
     def level(self) -> ProofLevel: ...
@@ -168,23 +169,22 @@ class DatedResult(Protocol):
 AnyProof = TypeVar("AnyProof", bound=DatedResult)
 
 
-def newest_by_level(proofs: Iterable[AnyProof]) -> dict[ProofLevel, AnyProof]:
-    """Return the newest conclusive proof of each level; an inconclusive one only where there is no other.
+def newest_by_level(verifications: Iterable[AnyProof]) -> dict[ProofLevel, AnyProof]:
+    """Return the newest result of each level, preferring conclusive results to inconclusive ones.
 
-    Of two at the very same time the one that failed counts: a damaged snapshot is never called good.
+    If two results have the same time, the failure wins, so that a damaged snapshot is never reported as good.
     """
 
-    def weight(proof: AnyProof) -> tuple[bool, datetime, bool]:
-        result = proof.result
-        return result is not ProofResult.INCONCLUSIVE, proof.at, result is ProofResult.FAILED
+    def precedence(verification: AnyProof) -> tuple[bool, datetime, bool]:
+        result = verification.result
+        return result is not ProofResult.INCONCLUSIVE, verification.at, result is ProofResult.FAILED
 
-    return {proof.level: proof for proof in sorted(proofs, key=weight)}
+    return {verification.level: verification for verification in sorted(verifications, key=precedence)}
 
 
 def are_proving(newest: Mapping[ProofLevel, DatedResult]) -> bool:
-    """Return whether the newest proof of each level makes a snapshot count: it is stored as written
-    and intact, and nothing failed."""
-    results = {level: proof.result for level, proof in newest.items()}
+    """Return whether the `stored` and `intact` levels passed and no level failed."""
+    results = {level: verification.result for level, verification in newest.items()}
     needed = (ProofLevel.STORED, ProofLevel.INTACT)
     return ProofResult.FAILED not in results.values() and all(
         results.get(level) is ProofResult.PASSED for level in needed
@@ -207,7 +207,7 @@ class ProofName:
 
     @classmethod
     def parse(cls, text: str) -> ProofName:
-        """Return the name that `text` spells. Raises ValueError for anything that `str` would not make."""
+        """Parse an untrusted object name. Raises ValueError unless it is in canonical form."""
         match = _NAME.fullmatch(text)
         if match is None:
             raise ValueError(f"invalid name for a verification result: {text[:80]!r}")
@@ -216,7 +216,7 @@ class ProofName:
 
 @dataclass(frozen=True, slots=True)
 class DrillCheck:
-    """One comparison, in words. `passed` None: it could not be made."""
+    """The result of one check in a drill. `passed` is None if the check could not run."""
 
     name: str
     detail: str
@@ -231,7 +231,7 @@ def drill_record(
     started_with: str,
     keys_compared: int,
 ) -> DrillRecord:
-    """Return the record of a drill that ran these phases."""
+    """Build a drill record from the phase durations. The RTO is set only if all recovery phases ran."""
     has_all = all(name in phases for name in RECOVERY_PHASES)
     return DrillRecord(
         phases={name: round(seconds, 3) for name, seconds in phases.items()},
@@ -244,16 +244,15 @@ def drill_record(
 
 
 def room_needed_bytes(database_bytes: int) -> int:
-    """Return the disk that a drill takes: the plain file, its restored copy, and etcd's log.
+    """Return the disk space that a drill needs for the snapshot file, the restored copy and the WAL.
 
-    etcd allocates 64 MB for each of two log files ahead (wal.go, SegmentSizeBytes).
+    etcd preallocates two WAL files of 64 MB each (`SegmentSizeBytes` in wal.go).
     """
     return 2 * database_bytes + 2 * (64 << 20)
 
 
 def verdict(checks: Sequence[DrillCheck]) -> ProofResult:
-    """Return whether the comparisons prove the snapshot restorable: inconclusive where one could not
-    be made and none failed."""
+    """Combine a drill's checks into one result. It is inconclusive if no check failed but one could not run."""
     if any(check.passed is False for check in checks):
         return ProofResult.FAILED
     return ProofResult.INCONCLUSIVE if any(check.passed is None for check in checks) else ProofResult.PASSED

@@ -1,19 +1,20 @@
-"""How far a restore raises revisions so that none is handed out twice, and which were only skipped and never written.
+"""Computes the revision bump for a restore, and distinguishes written revisions from skipped ones.
 
-- Without a raise, a watch opened before the disaster silently misses what is written under a used revision
-  (etcd-io/etcd#16028). So the result exceeds every revision ever issued: the highest seen, and where the cluster may
-  have come since its last snapshot, by ten times the fastest pace that snapshots show. A million comes on top. As that
-  grows with time alone, it also exceeds what an earlier recovery led to of which nothing is left.
-- A raised revision was never written. Each one that was took an entry of the log of its own, and a restore begins a new
-  log, with an entry for each member (etcdutl snapshot/v3_snapshot.go, updateCIndex). So a database at revision R whose
-  log has N entries wrote N revisions at most, those up to R; what no log explains was skipped. Ids tell less: Talos
-  keeps a cluster's identity through a recovery, and the same token and URLs give etcd's own again.
-- A restore by hand often raises nothing. Then two histories have the same revisions, and whoever names one must say
-  which is meant.
-- A manifest from before 2026-12 does not say N. There a leap counts as a raise if the database is compacted behind it,
-  and wrote less since than a minute at such a pace. A cluster that wrote a million and then rested until it was
-  compacted looks the same. Every other leap counts as written: too large a raise costs little, too small a one hides
-  changes.
+If a restore reuses revisions, existing watches silently miss writes (etcd-io/etcd#16028). The new revision must
+therefore exceed every revision ever issued. The estimate extrapolates from the last snapshot at ten times the highest
+observed write rate, and adds one million. It grows with time, so it also exceeds the bump of an earlier recovery that
+left no trace.
+
+Every written revision needs a Raft entry, and a restore starts a new log with one entry per member (`updateCIndex` in
+etcdutl's snapshot/v3_snapshot.go). A database with N entries has therefore written at most its last N revisions.
+Cluster IDs are less reliable, because Talos preserves them and etcd derives the same ID from the same token and URLs.
+
+Manifests from before 2026-12 do not record N. For those, a jump counts as a bump if the database is compacted past it
+and has since written less than one minute's worth of revisions at the implied rate. A burst of a million writes
+followed by an idle period looks the same. All other jumps count as writes, because too large a bump is cheap, while too
+small a bump hides changes.
+
+A manual restore often has no bump. Two histories then share revision numbers, and the user must choose between them.
 """
 
 from __future__ import annotations
@@ -23,24 +24,24 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from math import ceil
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import is_ahead
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.snapshot import Snapshot
-
 
 LEAST_BUMP = 1_000_000
 MARGIN = 10
 _LEAST_PACE = 100.0
-"""Revisions a second that are always reckoned with: snapshots of quiet hours do not show those of busy ones."""
+"""The minimum assumed write rate in revisions per second, because snapshots may not reflect peak load."""
 _BUSY_PACE = 1000.0
-"""The same where nothing but a long log is known. With the margin that is what few clusters write at their busiest."""
+"""The write rate assumed for a cluster with a long Raft log and no measured rate.
+
+Few clusters reach this rate multiplied by the safety factor, even at peak load.
+"""
 _FASTEST_PACE = 100_000.0
-"""No etcd writes as fast: what seems to is an error, such as files of two clusters that were imported as one."""
+"""A write rate that etcd cannot reach. A higher value indicates bad data, such as imports from two clusters."""
 _SHORTEST_SECONDS = 60.0
-"""What is nearer together says nothing about pace."""
+"""The minimum time between two snapshots for a meaningful write rate."""
 _LEAST_SLACK = 100
 _HIGHEST_ESTIMATE = (1 << 62) - 1
 _HIGHEST_REVISION = (1 << 63) - 1
@@ -49,76 +50,81 @@ _HIGHEST_REVISION = (1 << 63) - 1
 def bump_for(
     file_revision: int, *, highest_seen: int | None = None, snapshots: Sequence[Snapshot] = (), until: datetime
 ) -> int:
-    """Return by how much a restore raises a file whose last revision is `file_revision`.
+    """Return the amount by which a restore must bump `file_revision`.
 
-    `highest_seen` is the highest revision that anything shows. `snapshots` are oldest first, and `until` is the latest
-    moment at which the cluster can have served.
+    `highest_seen` is the highest revision known from any source. `snapshots` are ordered oldest first. `until` is the
+    latest time at which the cluster may have accepted writes.
     """
-    stored = max((revision_of(each) for each in snapshots), default=0)
+    stored = max((revision_of(snapshot) for snapshot in snapshots), default=0)
     estimated = stored + MARGIN * _unseen_revisions(snapshots, until=until)
     reached = max(file_revision, highest_seen or 0, min(estimated, _HIGHEST_ESTIMATE))
     return min(reached + LEAST_BUMP, _HIGHEST_REVISION) - file_revision
 
 
 def _unseen_revisions(snapshots: Sequence[Snapshot], *, until: datetime) -> int:
-    """Return how many revisions may have been written since the newest snapshot whose time can be true."""
+    """Estimate the number of revisions written since the newest snapshot that is not dated in the future."""
     if not snapshots:
         return 0
     dated = [snapshot for snapshot in snapshots if not is_ahead(snapshot.taken_at, now=until)]
     newest = dated[-1] if dated else snapshots[0]
-    pace = revisions_per_second(snapshots)
-    if pace is None:
-        # No two snapshots show one: a short log was written by a quiet cluster, a long one by any.
+    rate = revisions_per_second(snapshots)
+    if rate is None:
+        # Without a measured rate, use the length of the Raft log. Only a short log rules out a busy cluster.
         longest = max((log.up_to - log.after for log in written_in(snapshots)), default=0)
-        pace = min(longest / _SHORTEST_SECONDS, _BUSY_PACE)
-    return ceil(max(pace, _LEAST_PACE) * max(0.0, (until - newest.taken_at).total_seconds()))
+        rate = min(longest / _SHORTEST_SECONDS, _BUSY_PACE)
+    return ceil(max(rate, _LEAST_PACE) * max(0.0, (until - newest.taken_at).total_seconds()))
 
 
 def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], until: datetime) -> int | None:
-    """Return the highest of the revisions that the log of changes names and that a cluster can have
-    come to; None: there is none.
+    """Return the highest plausible revision from the change log, or None if there is none.
 
-    A name in a store is nobody's word, and what is believed here is what a recovery raises the revisions above.
+    Segment names are not authenticated, and the result determines the revision bump. Revisions that the cluster cannot
+    have reached are therefore ignored.
     """
     if not snapshots:
         return None
     seconds = max(0.0, (until - snapshots[0].taken_at).total_seconds())
-    most = max(map(revision_of, snapshots)) + ceil(_FASTEST_PACE * seconds)
-    return max((each for each in revisions if each <= most), default=None)
+    limit = max(map(revision_of, snapshots)) + ceil(_FASTEST_PACE * seconds)
+    return max((revision for revision in revisions if revision <= limit), default=None)
 
 
 def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
-    """Return the fastest pace between two neighbouring snapshots of one history; None: there are no such two.
+    """Return the highest write rate between consecutive snapshots of the same history, or None if it is unknown.
 
-    Pairs less than a minute apart are left out. `snapshots` are oldest first.
+    Pairs less than a minute apart are skipped. `snapshots` are ordered oldest first.
     """
-    paces = [
+    rates = [
         (revision_of(newer) - revision_of(older)) / _seconds_between(older, newer)
         for older, newer in itertools.pairwise(snapshots)
         if _seconds_between(older, newer) >= _SHORTEST_SECONDS and is_one_history(older, newer)
     ]
-    return min(max(paces), _FASTEST_PACE) if paces else None
+    return min(max(rates), _FASTEST_PACE) if rates else None
 
 
 def is_one_history(older: Snapshot, newer: Snapshot) -> bool:
-    """Return whether the newer one is the older one and what was written since: no recovery, and no other cluster."""
-    then = older.summary
-    now = newer.summary
-    revisions = now.revision - then.revision
+    """Return whether `newer` follows from `older` through normal writes, with no restore or change of cluster."""
+    before = older.summary
+    after = newer.summary
+    revisions = after.revision - before.revision
     if older.summary.cluster_id != newer.summary.cluster_id or revisions < 0:
         return False
-    if now.consistent_index is None:
+    if after.consistent_index is None:
         return not _looks_raised(older, newer)
-    return revisions <= max(0, now.consistent_index - (then.consistent_index or 0))
+    return revisions <= max(0, after.consistent_index - (before.consistent_index or 0))
 
 
 def _looks_raised(older: Snapshot, newer: Snapshot) -> bool:
-    """Judge by the compaction, which a restore marks at the raised revision. Kubernetes keeps the last five minutes."""
-    then = revision_of(older)
-    now = newer.summary
-    since = now.revision - now.compact_revision
-    is_behind = now.compact_revision - then >= LEAST_BUMP
-    return is_behind and since * _seconds_between(older, newer) < _SHORTEST_SECONDS * (now.revision - then)
+    """Guess from the compact revision whether the revision was bumped between two snapshots.
+
+    A restore marks the bumped revision as compacted, whereas Kubernetes leaves the last five minutes uncompacted.
+    """
+    older_revision = revision_of(older)
+    summary = newer.summary
+    uncompacted = summary.revision - summary.compact_revision
+    is_compacted_past_jump = summary.compact_revision - older_revision >= LEAST_BUMP
+    return is_compacted_past_jump and uncompacted * _seconds_between(older, newer) < _SHORTEST_SECONDS * (
+        summary.revision - older_revision
+    )
 
 
 def _seconds_between(older: Snapshot, newer: Snapshot) -> float:
@@ -126,20 +132,19 @@ def _seconds_between(older: Snapshot, newer: Snapshot) -> float:
 
 
 class Written(NamedTuple):
-    """The revisions that one log wrote at most: those behind `after`, up to `up_to`."""
+    """The range of revisions (`after`, `up_to`] that one Raft log may have written."""
 
     after: int
     up_to: int
 
 
 def written_by(revision: int, *, entries: int | None) -> Written:
-    """Return what was written to a database at this revision. `entries`: the index applied last;
-    None: unknown, so all."""
+    """Return the revisions that `entries` Raft entries may have written. If the count is unknown, return all."""
     return Written(0 if entries is None else max(0, revision - entries), revision)
 
 
 def written_in(snapshots: Sequence[Snapshot]) -> Iterator[Written]:
-    """Yield what was written to each snapshot's database. They are oldest first."""
+    """Yield the range of written revisions for each snapshot. `snapshots` are ordered oldest first."""
     for older, newer in zip((None, *snapshots), snapshots, strict=False):
         database = newer.summary
         entries = database.consistent_index
@@ -150,62 +155,66 @@ def written_in(snapshots: Sequence[Snapshot]) -> Iterator[Written]:
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """Snapshots of one log, oldest first, and what it wrote."""
+    """The snapshots that share one Raft log, oldest first, and the revisions that the log wrote."""
 
     snapshots: tuple[Snapshot, ...]
     written: Written
 
     def leaves_out(self, snapshot: Snapshot, revision: int) -> bool:
-        """Whether what was at a revision behind a snapshot is no earlier state of this history, but
-        what another one had meanwhile."""
+        """Return whether the state at `revision`, based on `snapshot`, belongs to a different, diverged history."""
         return revision > self.written.after and snapshot not in self.snapshots and not snapshot.summary.is_imported
 
 
 def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[History]:
-    """Return the histories in which a revision was written, in the order in which they began; several
-    where a restore did not raise it.
+    """Return the histories that wrote a revision, oldest first. A restore without a bump can result in several.
 
-    `logged`: how far the log of changes goes on behind a snapshot, by its id. Files that were
-    imported by hand tell of no history.
+    `logged` maps a snapshot ID to the last revision of the change log that follows it. Manual imports are ignored.
     """
-    found: list[History] = []
+    histories: list[History] = []
     for snapshot, written in zip(snapshots, written_in(snapshots), strict=True):
         if snapshot.summary.is_imported:
             continue
         up_to = max(written.up_to, logged.get(snapshot.summary.id, 0))
-        own = next((each for each in reversed(found) if _goes_on(each.snapshots[-1], snapshot)), None)
-        if own is None:
-            found.append(History((snapshot,), Written(_restored_from(written, found), up_to)))
+        continued = next(
+            (history for history in reversed(histories) if _goes_on(history.snapshots[-1], snapshot)), None
+        )
+        if continued is None:
+            histories.append(History((snapshot,), Written(_restored_from(written, histories), up_to)))
         else:
-            up_to = max(up_to, own.written.up_to)
-            found[found.index(own)] = History((*own.snapshots, snapshot), Written(own.written.after, up_to))
-    return [each for each in found if each.written.after < revision <= each.written.up_to]
+            up_to = max(up_to, continued.written.up_to)
+            histories[histories.index(continued)] = History(
+                (*continued.snapshots, snapshot), Written(continued.written.after, up_to)
+            )
+    return [history for history in histories if history.written.after < revision <= history.written.up_to]
 
 
 def _goes_on(older: Snapshot, newer: Snapshot) -> bool:
-    """Whether two are of one log, also where one does not tell its cluster's id, as Talos does not."""
-    ids = {each.summary.cluster_id for each in (older, newer)} - {None}
-    then, now = (each.summary.consistent_index for each in (older, newer))
-    if len(ids) > 1 or then is None or now is None:
+    """Return whether two snapshots share a Raft log, even if one has no cluster ID, as on Talos."""
+    ids = {snapshot.summary.cluster_id for snapshot in (older, newer)} - {None}
+    older_index = older.summary.consistent_index
+    newer_index = newer.summary.consistent_index
+    if len(ids) > 1 or older_index is None or newer_index is None:
         return is_one_history(older, newer)
-    return 0 <= revision_of(newer) - revision_of(older) <= now - then
+    return 0 <= revision_of(newer) - revision_of(older) <= newer_index - older_index
 
 
 def _restored_from(written: Written, histories: Iterable[History]) -> int:
-    """Return the revision behind which a log wrote: that of the snapshot it was restored from, if it is here.
+    """Return the revision at which a history starts, using the snapshot that it was restored from if that exists.
 
-    A log has some entries that write no revision: for members, leases, compactions.
+    The match is approximate, because Raft entries for members, leases and compactions create no revision.
     """
     slack = _LEAST_SLACK + (written.up_to - written.after) // 10
-    known = (revision_of(snapshot) for each in histories for snapshot in each.snapshots)
-    return min((each for each in known if written.after <= each <= written.after + slack), default=written.after)
+    revisions = (revision_of(snapshot) for history in histories for snapshot in history.snapshots)
+    return min(
+        (revision for revision in revisions if written.after <= revision <= written.after + slack),
+        default=written.after,
+    )
 
 
 def revisions_between(written: Iterable[Written], *, after: int, up_to: int) -> int | None:
-    """Return how many revisions were written behind `after`; 0: none. None: a restore raised them in
-    between, so that is not known.
+    """Count the revisions written in (`after`, `up_to`], or return None if the range contains a revision bump.
 
-    What is above everything that any log wrote counts as written: nothing shows a restore there.
+    Revisions above all known ranges count as written, because there is no evidence of a bump.
     """
     above = sorted((log for log in written if log.up_to > after), reverse=True, key=lambda log: log.up_to)
     lowest = above[0].after if above else after
@@ -217,5 +226,5 @@ def revisions_between(written: Iterable[Written], *, after: int, up_to: int) -> 
 
 
 def revision_of(snapshot: Snapshot) -> int:
-    """Return the revision that etcd has after loading it."""
+    """Return the revision that etcd has after it loads the snapshot."""
     return snapshot.summary.revision

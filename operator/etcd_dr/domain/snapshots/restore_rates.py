@@ -1,4 +1,4 @@
-"""Estimate the duration of a restore from the rates that drills measured."""
+"""The throughput rates and fixed delays used to estimate the duration of a restore."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from statistics import median
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
-_TELLING_BYTES = 10_000_000  # a smaller transfer says more about round trips than about throughput
+_TELLING_BYTES = 10_000_000  # Smaller transfers are dominated by latency.
 _RECENT = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Rates:
-    """Bytes per second, seconds per gigabyte (of a thousand million bytes), seconds per key, and plain seconds."""
+    """The assumed speed of each recovery step. A gigabyte is 10^9 bytes."""
 
     download_bytes_per_second: float = 60e6
     decode_bytes_per_second: float = 250e6
@@ -32,25 +32,27 @@ class Rates:
 
     @classmethod
     def observed(cls, snapshots: Sequence[Snapshot], *, platform: str = "") -> Rates:
-        """Return the defaults for a platform, corrected by what the newest manifests took. Oldest first."""
+        """Return the platform's default rates, with the snapshot rate measured from the last few `snapshots`."""
         rates = cls(**platform_named(platform).timings)
-        telling = [s.manifest for s in snapshots[-_RECENT:]]
-        paces = [
-            m.database.size_bytes / m.duration_seconds
-            for m in telling
-            if m.database.size_bytes >= _TELLING_BYTES and m.duration_seconds > 0
+        manifests = [snapshot.manifest for snapshot in snapshots[-_RECENT:]]
+        samples = [
+            manifest.database.size_bytes / manifest.duration_seconds
+            for manifest in manifests
+            if manifest.database.size_bytes >= _TELLING_BYTES and manifest.duration_seconds > 0
         ]
-        return replace(rates, snapshot_bytes_per_second=median(paces)) if paces else rates
+        return replace(rates, snapshot_bytes_per_second=median(samples)) if samples else rates
 
     def fetch_seconds(self, *, stored_bytes: int, plain_bytes: int) -> float:
-        """Return how long a snapshot takes to arrive, to be decoded, and to be proven."""
-        arriving = max(stored_bytes / self.download_bytes_per_second, plain_bytes / self.decode_bytes_per_second)
-        return arriving + plain_bytes / self.verify_bytes_per_second
+        """Estimate the time to download, decode and verify a snapshot."""
+        transfer_seconds = max(
+            stored_bytes / self.download_bytes_per_second, plain_bytes / self.decode_bytes_per_second
+        )
+        return transfer_seconds + plain_bytes / self.verify_bytes_per_second
 
     def build_seconds(self, *, plain_bytes: int) -> float:
-        """Return how long building data directories takes, for however many members: they share one restore."""
+        """Estimate the time to build the data directories. All members share one restore."""
         return self.restore_seconds_per_gigabyte * plain_bytes / 1e9
 
     def serve_seconds(self, *, keys: int | None) -> float:
-        """Return how long etcd takes from its start until it serves."""
+        """Estimate the time from starting etcd until it serves requests."""
         return self.start_seconds + (keys or 0) * self.start_seconds_per_key + self.election_seconds

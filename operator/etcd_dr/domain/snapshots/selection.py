@@ -1,19 +1,14 @@
-"""Which snapshot a selector means: an id or the beginning of one, `latest`, `latest-verified`, a time, a revision.
+"""Selects a snapshot by ID, ID prefix, `latest`, `latest-verified`, time or revision.
 
-Rules this module keeps:
-- What the user typed is parsed once (`parse_selector`, `parse_moment`) and then is a value.
-- No match is never a neighbour: `select` raises SnapshotNotFound and says what there is nearby.
-- A time is the newest snapshot taken at or before it, a revision the newest state at or below it; the answer says
-  whether it is exact. A revision that was written twice is refused until a time says which one is meant.
-- A time without a zone is UTC, and the answer says that this was assumed.
-- Where the cluster began anew without its data, `latest-verified` is the last one from before, and the answer says so
-  (domain/snapshots/new_beginning.py). `latest`, a time, a revision and an id mean what they name.
-- Where signers are trusted by name, a snapshot that none of them vouches for is never what a word, a time or a revision
-  means. By its id it is found by who only looks, keeps or removes; who would use its content is refused, unless a
-  person trusts it.
+- If nothing matches, the error lists the closest snapshots. They are never used as a substitute.
+- A time or revision selects the newest state at or before it. A revision that exists in several histories also requires
+  a time.
+- After an unresolved `ClusterReset`, `latest-verified` selects the last snapshot from before the reset. The other
+  selectors are not affected.
+- If trusted signers are configured, an unsigned snapshot can be selected only by ID. It can be shown, pinned or
+  deleted, but the user must trust it explicitly to use its content.
 
-Where changes are recorded, a time or a revision is a `Moment` between snapshots, which domain/changes/choosing.py
-finds. Nothing of the log is loaded here: most of what people name is a snapshot.
+This module does not use the change log. See `select_restore_point` for point-in-time recovery.
 """
 
 from __future__ import annotations
@@ -25,6 +20,7 @@ from datetime import UTC, datetime
 from os.path import commonprefix
 from types import MappingProxyType
 
+from etcd_dr.domain.backup_names import MONTHS, ZONES, time_in_name
 from etcd_dr.domain.layout import parse_time_text, time_text
 from etcd_dr.domain.signatures import Standing
 from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry
@@ -36,6 +32,7 @@ from etcd_dr.domain.snapshots.raised_revisions import (
     written_in,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.time_from_now import time_from_now
 from etcd_dr.domain.text import count, for_count, long_duration
 from etcd_dr.domain.text import moment as time_words
 from etcd_dr.domain.timestamps import time_document
@@ -61,21 +58,21 @@ _DATE = re.compile(r"\d{4}-\d{2}-\d{2}")
 
 @dataclass(frozen=True, slots=True)
 class ById:
-    """A whole id, or the beginning of an id or of its token (at least 4 characters), in lower case."""
+    """Selects a snapshot by a lowercase prefix of its ID or token. The prefix has at least four characters."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Latest:
-    """The newest one; with `verified` the newest proven one."""
+    """Selects the newest snapshot, or the newest verified snapshot if `verified` is set."""
 
     verified: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class AtTime:
-    """The newest one taken at or before `moment` (aware). `assumption` says what was read into the text."""
+    """Selects the newest state at or before a time. `assumption` describes the defaults used to parse the time."""
 
     moment: datetime
     assumption: str = ""
@@ -83,8 +80,7 @@ class AtTime:
 
 @dataclass(frozen=True, slots=True)
 class AtRevision:
-    """The one with the highest revision that is not above `revision`. `by`: of the history that had
-    it then, where there are several."""
+    """Selects the newest state at or below a revision. The time `by` chooses between histories that share it."""
 
     revision: int
     by: datetime | None = None
@@ -95,7 +91,7 @@ Selector = ById | Latest | AtTime | AtRevision
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The snapshot that was meant. `note` is for a person: what was assumed, how far it is from what was asked."""
+    """The selected snapshot, with a note for the user about any assumptions or deviations from the request."""
 
     snapshot: Snapshot
     is_exact: bool = True
@@ -103,10 +99,7 @@ class Selection:
 
 
 def parse_selector(text: str) -> Selector:
-    """Return what a positional argument names: `latest`, `latest-verified`, or an id or its beginning.
-
-    Raises UsageError for text that cannot be one.
-    """
+    """Parse `latest`, `latest-verified`, a snapshot ID or an ID prefix. Raises UsageError for any other text."""
     text = text.strip().lower()
     if text in ("latest", "latest-verified"):
         return Latest(verified=text == "latest-verified")
@@ -129,15 +122,19 @@ def parse_selector(text: str) -> Selector:
 
 
 def named_selector(snapshot: str | None, *, at: str | None, revision: int | None, now: datetime) -> Selector | None:
-    """Return what is named by an id, a time or a revision; None: nothing. Raises UsageError for several.
+    """Build a selector from command options, or return None if none is set.
 
-    A time beside a revision says which history is meant.
+    A time can be combined with a revision to choose a history. Raises UsageError if `snapshot` is combined with either.
     """
     if snapshot is not None and (at, revision) != (None, None):
-        said = ["SNAPSHOT", *(["--at"] if at is not None else []), *(["--revision"] if revision is not None else [])]
+        arguments = ["SNAPSHOT"]
+        if at is not None:
+            arguments.append("--at")
+        if revision is not None:
+            arguments.append("--revision")
         raise UsageError(
             "these arguments cannot be used together",
-            subject=" and ".join(said),
+            subject=" and ".join(arguments),
             next_step="Specify either a snapshot ID, or a time or revision.",
         )
     when = parse_moment(at, now=now) if at is not None else None
@@ -147,32 +144,28 @@ def named_selector(snapshot: str | None, *, at: str | None, revision: int | None
 
 
 def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
-    """Return the moment that `text` names: RFC 3339, ISO 8601, `2026-08-20 03:00`, a date, or a snapshot's time; also
-    as `date` and `date +%s` print it.
+    """Parse an ISO 8601 time or date, the time in a snapshot ID, or the output of `date`.
 
-    With `now` also `10m`, `10 minutes ago`, and `10:42`, which is today's, or yesterday's where that is still to come.
-    A missing zone is UTC, a date alone the beginning of that day, and `assumption` says so. Raises UsageError.
+    If `now` is given, relative times such as `10m` and `10:42` are also accepted. The time zone defaults to UTC, and
+    the time of day to midnight. Raises UsageError if the format is not recognized.
     """
     text = text.strip()
-    if now is not None:
-        from etcd_dr.domain.snapshots.time_from_now import time_from_now  # noqa: PLC0415 - only a person says it so
-
-        if (seen := time_from_now(text, now=now)) is not None:
-            return AtTime(*seen)
+    if now is not None and (relative := time_from_now(text, now=now)) is not None:
+        return AtTime(*relative)
     try:
         return AtTime(parse_time_text(text))
     except ValueError:
         pass
     assumptions = ["midnight"] if _DATE.fullmatch(text) else []
     try:
-        parsed = datetime.fromisoformat(re.sub(r"\s+(?=[+-]\d\d:?\d\d$)", "", text))  # as stat prints it
+        parsed = datetime.fromisoformat(re.sub(r"\s+(?=[+-]\d\d:?\d\d$)", "", text))  # `stat` prints this space.
         if parsed.tzinfo is None:
             parsed = parsed.replace(tzinfo=UTC)
             assumptions.append("UTC")
         return AtTime(parsed.astimezone(UTC), " ".join(assumptions))
     except (ValueError, OverflowError) as error:
-        if (found := _as_date_prints(text)) is not None:
-            return found
+        if (selector := _as_date_prints(text)) is not None:
+            return selector
         raise UsageError(
             "invalid time format",
             subject=repr(text[:80]),
@@ -181,30 +174,33 @@ def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
 
 
 def _as_date_prints(text: str) -> AtTime | None:
-    """Return the time in the words of `date`. Other words may change it: `2 days before 2026-08-20` is another day.
+    """Parse the output of the `date` command, or return None if the text has another format.
 
-    Unix seconds need the `@` that `date` wants, too: without it they may be a revision.
+    Unknown words are rejected because they may change the meaning, as in `2 days before 2026-08-20`. A Unix timestamp
+    needs an `@` prefix to distinguish it from a revision.
     """
-    from etcd_dr.domain.backup_names import MONTHS, ZONES, time_in_name  # noqa: PLC0415 - rare, and slow to compile
-
     known = {*ZONES, "T", "AM", "PM", "MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN", *map(str.upper, MONTHS)}
     if not known.issuperset(re.findall(r"[^\W\d_]+", text.upper())) or re.fullmatch(r"1\d+", text):
         return None
-    found = time_in_name(text.lstrip("@").replace("/", "-"))
+    parsed = time_in_name(text.lstrip("@").replace("/", "-"))
     has_zone = re.search(r":\d\d\s*[+\u2212-][\d:]+$", text) is not None
-    if found is None or (found.is_day and ":" in text) or (found.assumption and has_zone):
+    if parsed is None or (parsed.is_day and ":" in text) or (parsed.assumption and has_zone):
         return None
-    return AtTime(found.moment, "midnight UTC" if found.is_day else "UTC" if found.assumption else "")
+    if parsed.is_day:
+        return AtTime(parsed.moment, "midnight UTC")
+    return AtTime(parsed.moment, "UTC" if parsed.assumption else "")
 
 
 def select(
     catalogue: Catalogue, selector: Selector, *, uses_content: bool = True, has_options: bool = True
 ) -> Selection:
-    """Return the snapshot that is meant. `uses_content` False: nothing that it holds is used, so an id may mean any.
-    `has_options` False: who asks cannot add `--trust-unsigned`, as in a request to the operator.
+    """Return the snapshot that matches the selector.
 
-    Raises SnapshotNotFound, SnapshotAmbiguous, SnapshotNotVouched, and ManifestInvalid, ManifestVersionUnknown or
-    StoreError for one that was named by its id and whose manifest cannot be read.
+    If `uses_content` is false, an ID can also select an unsigned snapshot. If `has_options` is false, hints omit
+    `--trust-unsigned`, which a request to the operator cannot use.
+
+    Raises SnapshotNotFound, SnapshotAmbiguous or SnapshotNotVouched. If an ID refers to an unreadable manifest, raises
+    ManifestInvalid, ManifestVersionUnknown or StoreError.
     """
     if not catalogue.snapshots and catalogue.unsigned and not isinstance(selector, ById):
         raise _not_found(catalogue, *nobody_vouches(catalogue))
@@ -213,17 +209,17 @@ def select(
             return Selection(_by_id(catalogue, text, uses_content=uses_content, has_options=has_options))
         case Latest(verified):
             return _latest(catalogue, verified=verified)
-        case AtTime(moment, assumption):
-            return _at_time(catalogue, moment, assumption)
+        case AtTime(timestamp, assumption):
+            return _at_time(catalogue, timestamp, assumption)
         case AtRevision(revision, by):
             return _at_revision(catalogue, revision, by)
 
 
 def trust_named(catalogue: Catalogue, ids: Iterable[str]) -> Catalogue:
-    """Return the catalogue in which the snapshots of these ids can be chosen, because a person looked and said so.
+    """Return a catalog that trusts the snapshots specified with `--trust-unsigned`.
 
-    Raises UsageError for what is no id: a word such as `latest` would trust what nobody has seen. And
-    as `select` for an id.
+    Raises UsageError for a keyword such as `latest`, which could match a snapshot that the user has not inspected. Also
+    raises the errors of `select`.
     """
     trusted = set()
     for text in ids:
@@ -243,7 +239,7 @@ def trust_named(catalogue: Catalogue, ids: Iterable[str]) -> Catalogue:
 
 def _by_id(catalogue: Catalogue, text: str, *, uses_content: bool, has_options: bool = True) -> Snapshot:
     matches = _beginning_with(catalogue.snapshots, text)
-    if not matches or not uses_content:  # whoever may write to the store must not make an id of ours ambiguous
+    if not matches or not uses_content:  # A forged snapshot must not make the ID of a trusted one ambiguous.
         matches += _beginning_with(catalogue.unsigned, text)
     if len(matches) == 1 and uses_content and matches[0] in catalogue.unsigned:
         raise _not_vouched(catalogue, matches[0], has_options=has_options)
@@ -260,7 +256,7 @@ def _by_id(catalogue: Catalogue, text: str, *, uses_content: bool, has_options: 
 
 
 def _absent(catalogue: Catalogue, text: str) -> EtcdDrError:
-    """Return why no snapshot begins like this: one may be there that cannot be read, or have been there."""
+    """Return an error that explains why an ID prefix matches no usable snapshot."""
     for entry in catalogue.unreadable:
         if entry.name.lower().startswith(text):
             return unreadable_error(catalogue, entry)
@@ -272,11 +268,12 @@ def _absent(catalogue: Catalogue, text: str) -> EtcdDrError:
             return _not_found(
                 catalogue, f"snapshot {uncommitted.name} is incomplete: its upload is still running or was interrupted"
             )
-    for gone in catalogue.vanished:
-        if gone.snapshot_id.lower().startswith(text):
+    for missing in catalogue.vanished:
+        if missing.snapshot_id.lower().startswith(text):
             return _not_found(
                 catalogue,
-                f"snapshot {gone.snapshot_id} is missing from the store, but is still referenced by {gone.named_by}",
+                f"snapshot {missing.snapshot_id} is missing from the store, but is still referenced by "
+                f"{missing.named_by}",
                 hint(
                     "Check the older object versions in the bucket (see `etcd-dr docs runbooks/signatures`), or "
                     "choose another snapshot:",
@@ -287,36 +284,39 @@ def _absent(catalogue: Catalogue, text: str) -> EtcdDrError:
 
 
 def _beginning_with(snapshots: Iterable[Snapshot], text: str) -> list[Snapshot]:
-    return [s for s in snapshots if _spelled(s).startswith(text) or s.id.token.startswith(text)]
+    return [
+        snapshot for snapshot in snapshots if _spelled(snapshot).startswith(text) or snapshot.id.token.startswith(text)
+    ]
 
 
 def _not_vouched(catalogue: Catalogue, snapshot: Snapshot, *, has_options: bool) -> SnapshotNotVouched:
-    """Return the refusal to use what a snapshot holds that no trusted signer vouches for."""
-    vouching = snapshot.vouching
-    if vouching.standing is Standing.BROKEN:
-        first = hint("Choose another snapshot:", ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"))
+    signature = snapshot.vouching
+    if signature.standing is Standing.BROKEN:
+        next_step = hint(
+            "Choose another snapshot:", ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}")
+        )
     else:
-        first = hint(
+        next_step = hint(
             "Inspect the snapshot. If it is yours, sign it on a machine that has the signing key:",
             ShellCommand(f"etcd-dr snapshot sign --cluster {catalogue.cluster} {snapshot.id}"),
         )
-    once = (
+    trust_hint = (
         f"\nIf you know where the snapshot came from, add --trust-unsigned {snapshot.id} to trust it for this "
         "command only."
     )
     return SnapshotNotVouched(
-        f"the snapshot has no trusted signature ({vouching.summary}). Anyone with write access to the store could "
+        f"the snapshot has no trusted signature ({signature.summary}). Anyone with write access to the store could "
         "have forged it, and a recovery would load the forged data into the cluster",
         subject=str(snapshot.id),
-        next_step=first + (once if has_options else ""),
-        context={"standing": vouching.standing.value, "signer": vouching.signer or None},
+        next_step=next_step + (trust_hint if has_options else ""),
+        context={"standing": signature.standing.value, "signer": signature.signer or None},
     )
 
 
 def unreadable_error(catalogue: Catalogue, entry: UnreadableEntry) -> EtcdDrError:
-    """Return the error of a snapshot that is there and whose manifest cannot be read."""
+    """Return the error for a snapshot that exists but has an unreadable manifest."""
     kinds = {kind.code: kind for kind in (ManifestInvalid, ManifestVersionUnknown)}
-    place = f"--cluster {catalogue.cluster} {entry.name}"
+    arguments = f"--cluster {catalogue.cluster} {entry.name}"
     if entry.code == ManifestVersionUnknown.code:
         next_step = hint(
             "A different version of etcd-dr wrote this snapshot. Use that version or a later one. Show the "
@@ -328,11 +328,11 @@ def unreadable_error(catalogue: Catalogue, entry: UnreadableEntry) -> EtcdDrErro
             "Choose another snapshot:",
             ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"),
             "To delete the remaining objects of this snapshot, run:",
-            ShellCommand(f"etcd-dr snapshot delete --broken {place}"),
+            ShellCommand(f"etcd-dr snapshot delete --broken {arguments}"),
         )
     else:
         next_step = hint(
-            "The store did not return the manifest. Try again:", ShellCommand(f"etcd-dr snapshot show {place}")
+            "The store did not return the manifest. Try again:", ShellCommand(f"etcd-dr snapshot show {arguments}")
         )
     return kinds.get(entry.code, StoreError)(
         f"the snapshot exists, but its manifest cannot be read: {entry.reason}",
@@ -343,47 +343,45 @@ def unreadable_error(catalogue: Catalogue, entry: UnreadableEntry) -> EtcdDrErro
 
 
 def _latest(catalogue: Catalogue, *, verified: bool) -> Selection:
-    found = catalogue.newest_proven if verified else catalogue.newest
-    if found is not None:
-        return Selection(found, note=passed_over(catalogue, after=found))
+    selected = catalogue.newest_proven if verified else catalogue.newest
+    if selected is not None:
+        return Selection(selected, note=passed_over(catalogue, after=selected))
     if not verified or catalogue.newest is None:
         problem = "all snapshots are hidden by delete markers" if catalogue.hidden else "no complete snapshot was found"
         raise _not_found(catalogue, problem)
-    raise _not_found(
-        catalogue,
-        "the only snapshot is not verified"
-        if len(catalogue.snapshots) == 1
-        else f"none of the {len(catalogue.snapshots)} snapshots is verified",
-        near=[catalogue.newest],
-        next_step=hint(
+
+    if len(catalogue.snapshots) == 1:
+        problem = "the only snapshot is not verified"
+    else:
+        problem = f"none of the {len(catalogue.snapshots)} snapshots is verified"
+    if all(snapshot.is_damaged for snapshot in catalogue.snapshots):
+        next_step = hint(
             "If any members are still running, take a new snapshot now:",
             ShellCommand(f"etcd-dr snapshot save --cluster {catalogue.cluster}"),
         )
-        if all(snapshot.is_damaged for snapshot in catalogue.snapshots)
-        else hint(
+    else:
+        next_step = hint(
             "Verify the newest snapshot:", ShellCommand(f"etcd-dr snapshot verify --cluster {catalogue.cluster} latest")
-        ),
-    )
+        )
+    raise _not_found(catalogue, problem, next_step, near=[catalogue.newest])
 
 
 def nobody_vouches(catalogue: Catalogue) -> tuple[str, str]:
-    """Return what is wrong with a catalogue in which nothing can be chosen, though it has snapshots, and what to do."""
+    """Return the message and the hint for a catalog in which no snapshot has a trusted signature."""
     number = len(catalogue.unsigned)
-    what = (
+    message = (
         "the only snapshot has no trusted signature"
         if number == 1
         else f"none of the {number} snapshots has a trusted signature"
     )
     sign = f"etcd-dr snapshot sign --cluster {catalogue.cluster} --all"
-    return (what), hint(
-        "If the snapshots are yours, sign them on a machine that has the signing key:", ShellCommand(sign)
-    )
+    next_step = hint("If the snapshots are yours, sign them on a machine that has the signing key:", ShellCommand(sign))
+    return message, next_step
 
 
 def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None = None) -> str:
-    """Say which snapshots would have been nearer to what was asked for, had they not vanished, or
-    were somebody to vouch for them."""
-    told = []
+    """Describe newer snapshots that were skipped because they are hidden, missing, unsigned or from a reset cluster."""
+    notes = []
     last = time_text(until) if until is not None else ""
     hidden = [
         snapshot.snapshot_id
@@ -393,64 +391,85 @@ def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None
         and (until is None or snapshot.taken_at <= until)
     ]
     if hidden:
-        told.append(
+        notes.append(
             hint(f"delete markers hide {count(len(hidden), 'newer snapshot')} (newest: {hidden[-1]}).", _UNDELETE)
         )
     lost_ids = catalogue.lost_ids.difference(hidden)
-    gone = sorted(each for each in lost_ids if each > str(after.id) and (not last or each[: len(last)] <= last))
-    if gone:
-        others = f" (and {len(gone) - 1} more)" if len(gone) > 1 else ""
-        told.append(
-            f"the newer snapshot {gone[-1]}{others} is missing from the store. Check the older object versions in "
+    missing = sorted(
+        snapshot_id
+        for snapshot_id in lost_ids
+        if snapshot_id > str(after.id) and (not last or snapshot_id[: len(last)] <= last)
+    )
+    if missing:
+        others = f" (and {len(missing) - 1} more)" if len(missing) > 1 else ""
+        notes.append(
+            f"the newer snapshot {missing[-1]}{others} is missing from the store. Check the older object versions in "
             "the bucket"
         )
-    begun = catalogue.new_beginning
-    if begun is not None and not begun.lacks_data(after) and (until is None or begun.first.taken_at <= until):
-        told.append(
+    reset = catalogue.new_beginning
+    if reset is not None and not reset.lacks_data(after) and (until is None or reset.first.taken_at <= until):
+        notes.append(
             hint(
-                f"{begun.words}.",
+                f"{reset.words}.",
                 "Snapshots taken after the loss are skipped unless you specify an ID. If the data was deleted "
                 "intentionally, pin the first snapshot of the new cluster to confirm:",
-                ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
+                ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
             )
         )
-    number = sum(s.order > after.order and (until is None or s.taken_at <= until) for s in catalogue.unsigned)
+    number = sum(
+        snapshot.order > after.order and (until is None or snapshot.taken_at <= until)
+        for snapshot in catalogue.unsigned
+    )
     if number:
-        told.append(f"skipped {count(number, 'newer snapshot')} without a trusted signature")
-    return hint(*told)
+        notes.append(f"skipped {count(number, 'newer snapshot')} without a trusted signature")
+    return hint(*notes)
 
 
-def _at_time(catalogue: Catalogue, moment: datetime, assumption: str) -> Selection:
-    candidates = [s for s in catalogue.snapshots if s.taken_at <= moment]
+def _at_time(catalogue: Catalogue, timestamp: datetime, assumption: str) -> Selection:
+    candidates = [snapshot for snapshot in catalogue.snapshots if snapshot.taken_at <= timestamp]
     if not candidates:
-        read = f" (assuming {assumption})" if assumption else ""
+        assumption_note = f" (assuming {assumption})" if assumption else ""
         raise _not_found(
-            catalogue, f"no snapshot was taken at or before {time_document(moment)}{read}", near=catalogue.snapshots[:1]
+            catalogue,
+            f"no snapshot was taken at or before {time_document(timestamp)}{assumption_note}",
+            near=catalogue.snapshots[:1],
         )
-    found = candidates[-1]
-    earlier = moment - found.taken_at
-    notes = [f"interpreted the time as {time_document(moment)} (assuming {assumption})"] if assumption else []
+    selected = candidates[-1]
+    earlier = timestamp - selected.taken_at
+    notes = [f"interpreted the time as {time_document(timestamp)} (assuming {assumption})"] if assumption else []
     if earlier:
-        notes.append(f"the snapshot was taken {long_duration(earlier)} before {time_document(moment)}")
-    if newer := passed_over(catalogue, after=found, until=moment):
+        notes.append(f"the snapshot was taken {long_duration(earlier)} before {time_document(timestamp)}")
+    if newer := passed_over(catalogue, after=selected, until=timestamp):
         notes.append(newer)
-    return Selection(found, is_exact=not earlier, note=hint(*notes))
+    return Selection(selected, is_exact=not earlier, note=hint(*notes))
 
 
 def _at_revision(catalogue: Catalogue, revision: int, by: datetime | None) -> Selection:
-    own = need_one_history(catalogue, revision) if by is None else None
-    candidates = [s for s in catalogue.snapshots if revision_of(s) <= revision and (by is None or s.taken_at <= by)]
-    candidates = [s for s in candidates if own is None or not own.leaves_out(s, revision_of(s))]
+    history = need_one_history(catalogue, revision) if by is None else None
+    candidates = [
+        snapshot
+        for snapshot in catalogue.snapshots
+        if revision_of(snapshot) <= revision and (by is None or snapshot.taken_at <= by)
+    ]
+    candidates = [
+        snapshot
+        for snapshot in candidates
+        if history is None or not history.leaves_out(snapshot, revision_of(snapshot))
+    ]
     if not candidates:
         lowest = sorted(catalogue.snapshots, key=revision_of)[:1]
         raise _not_found(catalogue, f"no snapshot was taken at or before revision {revision}", near=lowest)
-    found = candidates[-1] if by is not None else max(candidates, key=lambda s: (revision_of(s), s.order))
-    at = revision_of(found)
+    selected = (
+        candidates[-1]
+        if by is not None
+        else max(candidates, key=lambda snapshot: (revision_of(snapshot), snapshot.order))
+    )
+    at = revision_of(selected)
     if at == revision:
-        return Selection(found)
+        return Selection(selected)
     missing = revisions_between(written_in(catalogue.snapshots), after=at, up_to=revision)
     distance = f"{count(missing, 'revision')} before {revision}" if missing else "before a recovery bumped the revision"
-    return Selection(found, is_exact=False, note=f"the snapshot is at revision {at}, {distance}")
+    return Selection(selected, is_exact=False, note=f"the snapshot is at revision {at}, {distance}")
 
 
 def need_one_history(
@@ -460,50 +479,52 @@ def need_one_history(
     logged: Mapping[str, int] = MappingProxyType({}),
     built: Callable[[Sequence[Snapshot]], datetime | None] = lambda _: None,
 ) -> History | None:
-    """Return the history that has a revision; None: none has.
+    """Return the history that contains the revision, or None if there is none.
 
-    Raises RevisionAmbiguous where several have it: nobody is given the one that was abandoned without a word.
-
-    `logged` as in `histories_with`; `built` returns when the log of changes has the revision behind some snapshots.
+    Raises RevisionAmbiguous if there are several, so that an abandoned history is never restored silently. See
+    `histories_with` for `logged`. Given the snapshots of a history, `revision_time` returns when its change log reached
+    the revision.
     """
     histories = histories_with(revision, catalogue.snapshots, logged=logged)
     if len(histories) < 2:
         return histories[0] if histories else None
-    ways: list[tuple[str, str]] = []
+    choices: list[tuple[str, str]] = []
     for history in histories:
         nearest = min(
-            history.snapshots, key=lambda each: (revision_of(each) > revision, abs(revision_of(each) - revision))
+            history.snapshots,
+            key=lambda snapshot: (revision_of(snapshot) > revision, abs(revision_of(snapshot) - revision)),
         )
         by = built(history.snapshots)
-        found = revision_of(nearest)
+        available_revision = revision_of(nearest)
         option = f"--at {time_document(by or nearest.taken_at)}"
         if by is not None:
             option = f"--at-revision {revision} {option}"
-            found = revision
+            available_revision = revision
         since = (
             f"after the restore (snapshots since {time_words(history.snapshots[0].taken_at)})"
-            if ways
+            if choices
             else "before the restore"
         )
-        ways.append((f"{since}, revision {found}", option))
+        choices.append((f"{since}, revision {available_revision}", option))
     raise RevisionAmbiguous(
-        f"revision {revision} is ambiguous: it exists in {len(ways)} histories. Revision numbers were reused after "
+        f"revision {revision} is ambiguous: it exists in {len(choices)} histories. Revision numbers were reused after "
         "the cluster was restored to an older revision or bootstrapped again",
         subject=catalogue.cluster,
-        ways=ways,
+        ways=choices,
     )
 
 
 def _alike(catalogue: Catalogue, text: str) -> list[Snapshot]:
-    """Return the snapshots that share the longest beginning with `text`; none when they share nothing to speak of."""
+    """Return the snapshots that share the longest prefix with `text`, or the newest snapshot if none is similar."""
 
-    def shared(snapshot: Snapshot) -> int:
-        return max(len(commonprefix([text, name])) for name in (_spelled(snapshot), snapshot.id.token))  # noqa: RUF071 - no paths
+    def prefix_length(snapshot: Snapshot) -> int:
+        names = (_spelled(snapshot), snapshot.id.token)
+        return max(len(commonprefix([text, name])) for name in names)  # noqa: RUF071 - these are not paths
 
-    longest = max(map(shared, catalogue.snapshots), default=0)
+    longest = max(map(prefix_length, catalogue.snapshots), default=0)
     if longest < SHORTEST_PREFIX:
         return list(catalogue.snapshots[-1:])
-    return [s for s in catalogue.snapshots if shared(s) == longest]
+    return [snapshot for snapshot in catalogue.snapshots if prefix_length(snapshot) == longest]
 
 
 def _spelled(snapshot: Snapshot) -> str:
@@ -526,6 +547,6 @@ def _not_found(
 
 
 def _names(snapshots: Sequence[Snapshot]) -> str:
-    named = [f"{s.id} (revision {s.summary.revision})" for s in snapshots[:_MOST_NAMED]]
-    more = len(snapshots) - len(named)
-    return ", ".join(named) + (f" and {more} more" if more else "")
+    descriptions = [f"{snapshot.id} (revision {snapshot.summary.revision})" for snapshot in snapshots[:_MOST_NAMED]]
+    more = len(snapshots) - len(descriptions)
+    return ", ".join(descriptions) + (f" and {more} more" if more else "")

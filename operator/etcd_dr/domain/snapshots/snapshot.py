@@ -30,7 +30,7 @@ from etcd_dr.domain.snapshots.summary import SnapshotSummary, VerificationSummar
 
 
 class DataPresence(StrEnum):
-    """What a listing tells of a snapshot's data: whether they are there, with the size that the manifest says."""
+    """Whether the store lists a snapshot's data object with the size recorded in the manifest."""
 
     PRESENT = "present"
     MISSING = "missing"
@@ -55,9 +55,10 @@ class RecordSource(Protocol):
 
 @dataclass(frozen=True, eq=False)
 class Snapshot:
-    """One committed snapshot. `proofs` are in order of time; `data` is newer than any of them.
+    """A committed snapshot with its pin and its verification results, oldest first.
 
-    No `slots`: what its proofs say is worked out once. Metrics, rules and pages ask thousands of them again and again.
+    `data` comes from the store's listing, so it is more recent than any verification. Derived values are cached, which
+    rules out `slots`, because metrics and health rules read them repeatedly for thousands of snapshots.
     """
 
     summary: SnapshotSummary
@@ -65,9 +66,9 @@ class Snapshot:
     pin: Pin | None = None
     data: DataPresence = DataPresence.PRESENT
     clock_lead: timedelta = timedelta(0)
-    """How far the clock was ahead by which it was taken, as the store's time of writing shows."""
+    """How far the writer's clock was ahead of the store's clock when the snapshot was taken."""
     vouching: Vouching = NOT_ASKED
-    """Who vouches for its manifest, and so for all that this names."""
+    """The result of checking the manifest's signature, which also covers the objects that the manifest refers to."""
 
     @classmethod
     def of(
@@ -132,16 +133,15 @@ class Snapshot:
 
     @property
     def lasting_keys(self) -> int | None:
-        """How many live keys it has that do not run out by themselves; None: nobody has counted the others."""
+        """The number of live keys excluding Kubernetes Events, or None if the Events were not counted."""
         events = self.summary.event_keys
         return None if events is None else self.summary.live_keys - events
 
     @property
     def restorable_since(self) -> datetime:
-        """When it could be restored first: when it was finished, or the other tool had written its
-        file, whenever we read that."""
-        watched = self.summary.watched
-        return self.finished_at if watched is None else min(watched.modified_at, self.finished_at)
+        """When the snapshot became available. For an external backup, this is when the file was written."""
+        external = self.summary.watched
+        return self.finished_at if external is None else min(external.modified_at, self.finished_at)
 
     @property
     def is_pinned(self) -> bool:
@@ -149,10 +149,7 @@ class Snapshot:
 
     @cached_property
     def order(self) -> tuple[datetime, datetime, str]:
-        """What snapshots are sorted by, oldest first.
-
-        `taken_at` counts whole seconds: of two that were begun in one second, the one that was finished later is newer.
-        """
+        """The chronological sort key. `taken_at` has a resolution of one second, so `finished_at` breaks ties."""
         summary = self.summary
         lead = self.clock_lead
         if not lead:
@@ -161,20 +158,26 @@ class Snapshot:
 
     @property
     def stored_bytes(self) -> int:
-        """What its data and its companions take in the store; the manifest and the proofs are not counted."""
+        """The stored size of the data and the companion files, excluding the JSON records."""
         return self.summary.stored_size_bytes + (self.summary.companions_bytes or 0)
 
     @property
     def expects(self) -> Expectations | None:
-        """What it expects of its surroundings, as it was last found; None: nobody has looked."""
-        newest = max((proof for proof in self.proofs if proof.expects), key=lambda proof: proof.at, default=None)
+        """The most recent description of the environment that the snapshot depends on, or None if there is none."""
+        newest = max(
+            (verification for verification in self.proofs if verification.expects),
+            key=lambda verification: verification.at,
+            default=None,
+        )
         return newest.expects if newest is not None else self.manifest.expects
 
     @property
     def content(self) -> ClusterContent | None:
-        """By what its cluster is known again; None: nobody has looked, as before 2026-12-23."""
-        said = (self.manifest.expects, *(proof.expects for proof in self.proofs))
-        return next((each.content for each in said if each is not None and each.content is not None), None)
+        """The data that identifies the snapshot's cluster, or None if it was not recorded."""
+        for environment in (self.manifest.expects, *(verification.expects for verification in self.proofs)):
+            if environment is not None and environment.content is not None:
+                return environment.content
+        return None
 
     @property
     def is_encrypted(self) -> bool:
@@ -182,14 +185,17 @@ class Snapshot:
 
     @cached_property
     def locks(self) -> tuple[frozenset[str], ...]:
-        """The recipients of its data, and those of its companions where they are others. Any one of each opens it;
-        none: there is nothing encrypted, or nobody wrote down to whom."""
+        """The distinct sets of age recipients of the data and the companion files.
+
+        Decryption needs one key from each set. The result is empty if nothing is encrypted or no recipients were
+        recorded.
+        """
         parts = dict.fromkeys((self.summary.recipients, self.summary.companions_recipients))
         return tuple(frozenset(recipients) for recipients in parts if recipients)
 
     @cached_property
     def newest_results(self) -> Mapping[ProofLevel, VerificationSummary]:
-        """The summaries of `newest_proofs`, which are available without parsing the records."""
+        """The summaries of `newest_verifications`, which are available without parsing the records."""
         return newest_by_level(self.summary.verifications)
 
     @property
@@ -205,20 +211,19 @@ class Snapshot:
 
     @property
     def is_gone(self) -> bool:
-        """Whether its data are not there."""
         return self.data is DataPresence.MISSING
 
     @property
     def is_damaged(self) -> bool:
-        """Whether its data are gone or cut off, or the newest proof of any level failed."""
+        """Whether the data is missing or has the wrong size, or the newest verification at any level failed."""
         return bool(self.damage)
 
     @cached_property
     def damage(self) -> str:
-        """What is wrong with it, for a person; empty where nothing is known to be."""
-        if self.is_gone and (watched := self.summary.watched) is not None:
+        """A human-readable description of the damage, or an empty string if no damage is known."""
+        if self.is_gone and (external := self.summary.watched) is not None:
             return (
-                f"the file {watched.name} no longer exists in {watched.store}, or clusters[].watch does not point to "
+                f"the file {external.name} no longer exists in {external.store}, or clusters[].watch does not point to "
                 "that location"
             )
         if self.is_gone:
@@ -230,35 +235,39 @@ class Snapshot:
             )
         if all(newest.result is not ProofResult.FAILED for newest in self.newest_results.values()):
             return ""
-        failed = [p for p in self.newest_proofs.values() if p.result is ProofResult.FAILED]
-        return "; ".join(f"{proof.level}: {proof.detail}" for proof in failed)
+        failed = [
+            verification for verification in self.newest_proofs.values() if verification.result is ProofResult.FAILED
+        ]
+        return "; ".join(f"{verification.level}: {verification.detail}" for verification in failed)
 
     @cached_property
     def is_proven(self) -> bool:
-        """Whether it is known to be stored as written and intact, and nothing newer says otherwise."""
+        """Whether the snapshot passed the `stored` and `intact` verifications and is not known to be damaged."""
         return self.was_proven and not self.is_damaged
 
     @property
     def was_proven(self) -> bool:
-        """Whether its proofs alone, which know nothing of what happened to the data since, say that it is proven."""
+        """Whether the snapshot passed verification, regardless of whether its data still exists."""
         return are_proving(self.newest_results)
 
     @cached_property
     def opened_at(self) -> datetime | None:
-        """When its stored object was last decrypted and found whole; None: as far as its proofs tell, never.
+        """When the stored object was last decrypted and verified, or None if it never was.
 
-        The operator proves its scratch copy, so only this shows that a key is at hand.
+        The operator verifies only its scratch copy, so this is the only evidence that a working private key exists.
         """
-        opened = (
-            proof.at
-            for proof in self.summary.verifications
-            if proof.passed and proof.origin is ProofOrigin.STORED_OBJECT and proof.level is not ProofLevel.STORED
+        times = (
+            verification.at
+            for verification in self.summary.verifications
+            if verification.passed
+            and verification.origin is ProofOrigin.STORED_OBJECT
+            and verification.level is not ProofLevel.STORED
         )
-        return max(opened, default=None)
+        return max(times, default=None)
 
     @cached_property
     def level(self) -> ProofLevel | None:
-        """The highest level that passed, or None; a damaged snapshot has none."""
+        """The highest verification level that passed, or None if none passed or the snapshot is damaged."""
         if self.is_damaged:
             return None
         newest = self.newest_results

@@ -1,4 +1,4 @@
-"""What a snapshot stream must be, checked while it passes, and how long it may take."""
+"""Validates a snapshot stream while it is being received."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from etcd_dr.hints import ShellCommand, hint
 TRAILER_BYTES = 32
 META_MAGIC = 0xED0CDAED
 PAGE_SIZES = tuple(512 << shift for shift in range(8))
-_META = struct.Struct("<16xIII")  # page header, then magic, version, page size (bbolt, page.go and db.go)
-_FIRST_PAGES = 4  # bbolt's db.go, init: two metas, a freelist, a leaf
+_META = struct.Struct("<16xIII")  # The page header, magic, version and page size (bbolt's page.go and db.go).
+_FIRST_PAGES = 4  # Two meta pages, a freelist and a leaf (`init` in bbolt's db.go).
 _IDLE_MESSAGES = 100
 
 
 @dataclass(frozen=True, slots=True)
 class CheckedStream:
-    """A whole stream. `plain_digest` is that of the file that is stored: data and trailer."""
+    """The size and digests of a complete, valid stream. `plain_digest` covers both the data and the trailer."""
 
     trailer: bytes
     data_bytes: int
@@ -35,10 +35,10 @@ class CheckedStream:
 
 
 class StreamCheck:
-    """Follows one stream from its first message to its end. `subject` names the member for errors.
+    """Validates one snapshot stream. `subject` identifies the member in error messages.
 
-    Call `admit` for each message, `digest` for the admitted data in order (in blocks as large as convenient), and
-    `finish` at the end.
+    Call `admit` for each message, pass the returned data to `digest` in order and in blocks of any size, then call
+    `finish`.
     """
 
     def __init__(self, *, subject: str) -> None:
@@ -53,7 +53,7 @@ class StreamCheck:
         self._page_size = PAGE_SIZES[0]
 
     def admit(self, blob: bytes, remaining_bytes: int | None) -> bytes:
-        """Return the data in this message: all of it, or what is certain not to be the trailer."""
+        """Validate a message and return its database bytes, withholding any bytes that may belong to the trailer."""
         if self._is_first:
             self._is_first = False
             self._announced = None if remaining_bytes is None else len(blob) + remaining_bytes
@@ -65,14 +65,14 @@ class StreamCheck:
         return self._admit_announced(blob, remaining_bytes)
 
     def digest(self, block: bytes | bytearray | memoryview) -> None:
-        """Add admitted data to the digest; the first block is also looked at."""
+        """Add data to the checksum. For the first block, also validate the database header."""
         if not self._digested:
             self._check_head(block)
         self._sha256.update(block)
         self._digested += len(block)
 
     def finish(self) -> CheckedStream:
-        """Return what arrived. Raises StreamBroken when it is not a whole snapshot."""
+        """Return the stream's size and digests. Raises StreamBroken if the snapshot is incomplete or corrupt."""
         self._check_end()
         self._check_size(self._admitted)
         computed = self._sha256.digest()
@@ -148,9 +148,9 @@ class StreamCheck:
         if len(self._tail) < TRAILER_BYTES:
             raise self._broken("the stream ended without a checksum")
 
-    def _broken(self, what: str) -> StreamBroken:
+    def _broken(self, message: str) -> StreamBroken:
         return StreamBroken(
-            what,
+            message,
             subject=self._subject,
             next_step=hint("No snapshot was stored. Check the health of this member:", ShellCommand("etcd-dr health")),
             context={"received_bytes": self._admitted, "announced_bytes": self._announced},
@@ -162,43 +162,45 @@ _GIB = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class SnapshotLimits:
-    """Limits of one run. Deadlines are seconds; those of long calls grow with the database, so that none of them is
-    a hidden size limit (fixed 30-second limits have broken backups of large clusters: k3s #11122)."""
+    """The limits for taking one snapshot. Deadlines are in seconds.
+
+    The deadlines of long calls scale with the database size, because fixed timeouts break the backups of large clusters
+    (k3s #11122).
+    """
 
     call_deadline: float = 5.0
-    """One small call: status, member list, a read."""
+    """The timeout for a short call, such as a status request or a read."""
     stall_deadline: float = 30.0
-    """The longest silence within a stream."""
+    """The maximum time between two messages of a stream."""
     total_deadline: float | None = None
-    """The whole stream; None: 5 minutes, and 5 minutes more for each GiB."""
+    """The timeout for the entire stream. The default is 5 minutes, plus 5 minutes per GiB."""
     attempts: int = 3
-    """How many members are tried in one run."""
+    """The maximum number of members to try."""
     hash_live_members: bool = True
-    """Whether members are asked for HashKV at all."""
+    """Whether to compare the snapshot with the HashKV results of live members."""
     hashed_by: Literal["member", "copy"] = "member"
-    """Who computes a live member's hash: itself, or this program from a second snapshot that it sends."""
+    """Whether a member computes its own hash, or etcd-dr computes it from a second snapshot of that member."""
     hash_max_bytes: int = 4 * _GIB
-    """Above this database size one follower is asked, the source not included."""
+    """The database size above which only one follower is queried for its hash."""
     witness_count: int = 2
-    """How many members are asked below it."""
+    """The number of members to query for their hash if the database does not exceed `hash_max_bytes`."""
     max_applied_lag: int = 1000
-    """Raft entries that a member may have committed and not applied, and still serve a snapshot."""
+    """The maximum number of committed but unapplied Raft entries on a member that serves a snapshot."""
     names_in_clear: bool = False
-    """Whether the manifest of encrypted data may name the largest namespaces and key prefixes."""
+    """Whether the manifest of an encrypted snapshot may list the largest namespaces and key prefixes."""
 
     def by_copies(self, *, is_wanted: bool) -> SnapshotLimits:
-        """Return the limits for members whose hash costs another copy of the whole database: one of
-        them is asked, if any."""
+        """Return limits that hash at most one member, for platforms where each hash requires a database download."""
         return replace(self, hash_live_members=self.hash_live_members and is_wanted, hashed_by="copy", witness_count=1)
 
     def stream_deadline(self, database_bytes: int) -> float:
-        """Return the limit for one whole stream of a database of this size."""
+        """Return the timeout in seconds for streaming a database of the given size."""
         if self.total_deadline is not None:
             return self.total_deadline
         return 300.0 * (1 + math.ceil(database_bytes / _GIB))
 
     def hash_deadline(self, database_bytes: int) -> float:
-        """Return the limit for one HashKV: 1-4 s per GiB were measured, 13 s on a busy machine."""
+        """Return the timeout in seconds for one HashKV call, which takes 1-4 s per GiB, or 13 s on a busy machine."""
         if self.hashed_by == "copy":
             return self.stream_deadline(database_bytes)
         return 15.0 + 30.0 * database_bytes / _GIB

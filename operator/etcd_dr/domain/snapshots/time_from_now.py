@@ -1,9 +1,7 @@
-"""A time as people say it from where they stand: `10m`, `10 minutes ago`, `yesterday 18:00 CET`, `21 Dec 10:42`.
+"""Parses informal times such as `10m`, `10 minutes ago`, `yesterday 18:00 CET` and `21 Dec 10:42`.
 
-- A day without a year, or named by its weekday, is the last one that has come. A time of day alone is today's, or
-  yesterday's where that is still to come. A day alone is its beginning.
-- A zone is an offset, a short name that means one time only, or a place (`Europe/Berlin`); without one it is UTC.
-- Whoever asks is told what was read into the words.
+A weekday, a date without a year or a time without a date means its most recent occurrence. A date without a time means
+midnight. The time zone can be an offset, an unambiguous abbreviation or an IANA name, and defaults to UTC.
 """
 
 from __future__ import annotations
@@ -11,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from zoneinfo import ZoneInfo
 
 from etcd_dr.domain.backup_names import GERMAN_MONTHS, MONTHS, ZONES
 
@@ -25,7 +24,8 @@ _SECONDS = {
     **dict.fromkeys(("w", "week", "weeks"), 604_800),
 }
 _CLOCK = re.compile(
-    r"(?<![\d:.+-])(?=\d\d?(?::\d\d|\s*[ap]m\b))(?P<hour>\d\d?)(?::(?P<minute>\d\d))?(?::(?P<second>\d\d(?:\.\d{1,9})?))?(?![\d:.])"
+    r"(?<![\d:.+-])(?=\d\d?(?::\d\d|\s*[ap]m\b))"
+    r"(?P<hour>\d\d?)(?::(?P<minute>\d\d))?(?::(?P<second>\d\d(?:\.\d{1,9})?))?(?![\d:.])"
     r"\s*(?P<half>[ap]m\b)?(?:\s*uhr\b)?"
     rf"\s*(?P<zone>[+-]\d\d:?\d\d(?!\d)|[+-]\d\d(?!\d)|[a-z]+/[a-z_/-]+|(?:{'|'.join(ZONES)})\b)?",
     _FLAGS,
@@ -45,85 +45,85 @@ _DATES = (
 
 
 def time_from_now(text: str, *, now: datetime) -> tuple[datetime, str] | None:
-    """Return the moment that these words name, and what was read into them; None: they are no such time."""
+    """Return the parsed time and a description of any assumptions, or None if the text is not recognized."""
     if text.lower() == "now":
         return now, ""
-    words = _PAST.fullmatch(re.sub(r"^an?\s", "1 ", text))
-    parts = _PART.findall(words[1].removesuffix("ago")) if words is not None else []
+    match = _PAST.fullmatch(re.sub(r"^an?\s", "1 ", text))
+    parts = _PART.findall(match[1].removesuffix("ago")) if match is not None else []
     try:
         if parts and all(unit in _SECONDS for _, unit in parts):
             return now - timedelta(seconds=sum(float(number) * _SECONDS[unit] for number, unit in parts)), ""
         return _time_of_day(text, now)
-    except (ValueError, OverflowError, KeyError, OSError):  # the last two: a place without a zone, a folder of zones
+    except (ValueError, OverflowError, KeyError, OSError):  # ZoneInfo raises the last two for an invalid name.
         return None
 
 
 def _time_of_day(text: str, now: datetime) -> tuple[datetime, str] | None:
-    """Return the time of a day. Raises ValueError or KeyError for a time, a day or a zone that does not exist."""
+    """Parse a day, a time of day, or both. Raises ValueError or KeyError for an invalid time, date or zone."""
     clock = _CLOCK.search(text)
     zone = _zone(clock["zone"]) if clock is not None else None
-    said = f"{text[: clock.start()]} {text[clock.end() :]}" if clock is not None else text
-    said = " ".join(word for word in said.replace(",", " ").split() if word.lower() not in {"at", "um"})
-    if clock is None and not said:
+    day_text = f"{text[: clock.start()]} {text[clock.end() :]}" if clock is not None else text
+    day_text = " ".join(word for word in day_text.replace(",", " ").split() if word.lower() not in {"at", "um"})
+    if clock is None and not day_text:
         return None
-    found = time() if clock is None else _clock(clock)
+    time_of_day = time() if clock is None else _clock(clock)
     today = now.astimezone(zone or UTC).date()
     assumed = [] if zone is not None else ["UTC"]
-    if said:
-        day, is_exact = _day(said.lower(), today, is_past=lambda day: datetime.combine(day, found, zone or UTC) <= now)
+    if day_text:
+        day, is_exact = _day(
+            day_text.lower(), today, is_past=lambda day: datetime.combine(day, time_of_day, zone or UTC) <= now
+        )
         if day is None:
             return None
         if not is_exact:
-            assumed.append(f"the most recent {said}")
+            assumed.append(f"the most recent {day_text}")
         if clock is None:
             assumed.insert(0, "the start of the day")
-    elif datetime.combine(today, found, zone or UTC) <= now:
+    elif datetime.combine(today, time_of_day, zone or UTC) <= now:
         day = today
         assumed = [*assumed, "today"]
     else:
         day = today - timedelta(days=1)
         assumed = [*assumed, "yesterday, to avoid a time in the future"]
-    return datetime.combine(day, found, zone or UTC).astimezone(UTC), ", ".join(assumed)
+    return datetime.combine(day, time_of_day, zone or UTC).astimezone(UTC), ", ".join(assumed)
 
 
-def _clock(found: re.Match[str]) -> time:
-    hour = int(found["hour"])
-    half = (found["half"] or "").lower()
+def _clock(match: re.Match[str]) -> time:
+    hour = int(match["hour"])
+    half = (match["half"] or "").lower()
     if half:
         if not 1 <= hour <= 12:
             raise ValueError(f"{hour} {half}")
         hour = hour % 12 + (12 if half == "pm" else 0)
-    return time.fromisoformat(f"{hour:02}:{found['minute'] or '00'}:{found['second'] or '00'}")
+    return time.fromisoformat(f"{hour:02}:{match['minute'] or '00'}:{match['second'] or '00'}")
 
 
-def _zone(said: str | None) -> tzinfo | None:
-    if said is None:
+def _zone(text: str | None) -> tzinfo | None:
+    if text is None:
         return None
-    if said.upper() in ZONES:
-        return timezone(timedelta(hours=ZONES[said.upper()]))
-    if "/" in said:
-        from zoneinfo import ZoneInfo  # noqa: PLC0415 - rare
-
-        return ZoneInfo(said)
-    return datetime.strptime(said.replace(":", "").ljust(5, "0"), "%z").tzinfo
+    if text.upper() in ZONES:
+        return timezone(timedelta(hours=ZONES[text.upper()]))
+    if "/" in text:
+        return ZoneInfo(text)
+    return datetime.strptime(text.replace(":", "").ljust(5, "0"), "%z").tzinfo
 
 
-def _day(said: str, today: date, *, is_past: Callable[[date], bool]) -> tuple[date | None, bool]:
-    """Return the day that is meant, None for other words, and whether it was said which one."""
-    if said in _DAYS_AGO:
-        return today - timedelta(days=_DAYS_AGO[said]), True
-    if ago := re.fullmatch(r"(\d{1,5}) days? ago", said):
+def _day(text: str, today: date, *, is_past: Callable[[date], bool]) -> tuple[date | None, bool]:
+    """Return the date, or None if the text is not recognized, and whether the text specified it unambiguously."""
+    if text in _DAYS_AGO:
+        return today - timedelta(days=_DAYS_AGO[text]), True
+    if ago := re.fullmatch(r"(\d{1,5}) days? ago", text):
         return today - timedelta(days=int(ago[1])), True
-    if re.fullmatch(_WEEKDAY, said):
-        weekday = next(number for number, name in enumerate(_WEEKDAYS) if said.startswith(name)) % 7
+    if re.fullmatch(_WEEKDAY, text):
+        weekday = next(number for number, name in enumerate(_WEEKDAYS) if text.startswith(name)) % 7
         days = (today - timedelta(days=back) for back in range(8))
         return next(day for day in days if day.weekday() == weekday and is_past(day)), False
-    date_alone = re.sub(rf"^(?:{_WEEKDAY})\s+(?=\S)", "", said)
+    date_alone = re.sub(rf"^(?:{_WEEKDAY})\s+(?=\S)", "", text)
     for pattern, flags in _DATES:
-        if found := re.fullmatch(pattern, date_alone, flags):
-            month = _MONTHS.get(found["month"][:3]) or int(found["month"])
-            if found["year"]:
-                return date(int(found["year"]), month, int(found["day"])), True
-            day = date(today.year, month, int(found["day"]))
+        if match := re.fullmatch(pattern, date_alone, flags):
+            month = _MONTHS.get(match["month"][:3]) or int(match["month"])
+            if match["year"]:
+                return date(int(match["year"]), month, int(match["day"])), True
+            day = date(today.year, month, int(match["day"]))
             return day if is_past(day) else day.replace(year=today.year - 1), False
     return None, False

@@ -1,16 +1,12 @@
-"""When keys vanish: a rule over counts of live keys, and what is kept then.
+"""Detects mass deletions by comparing counts of live keys.
 
-- A fall is sharp: a share of all keys, and a least number of them, within a time. What dwindles for weeks is no
-  accident.
-- Events run out by themselves, whole nights of them at once. So they are never counted, on either side: a snapshot of
-  which nobody knows how many it has is compared with nothing.
-- Counts of one history are compared and no others. Another cluster id, a lower term or revision, or a leap of the
-  revision as a recovery makes it begins a new one. Compaction changes nothing, because only live keys are counted.
-- After a start nothing is remembered: the first count is compared with the newest proven snapshot. Snapshots alone are
-  compared where keys may not be counted.
-- A trip is a pin with a fall in it, so it is in the store: every process knows of it, and removing the pin acknowledges
-  it.
-- What lists or brings back the deleted objects is a command, which every report of a trip names.
+- Only a sudden drop is reported. It must reach both a percentage and a minimum number of keys within a time window.
+- Kubernetes Events expire in large batches, so they are excluded. A snapshot without an Event count is never compared.
+- Counts are compared only within one history. A different cluster ID, a lower term or revision, or a revision bump
+  starts a new history. Compaction does not affect live keys.
+- After a restart, the first count is compared with the newest verified snapshot. Without permission to count keys, only
+  snapshots are compared.
+- A mass deletion is recorded as a pin in the store, so every process can see it. Removing the pin acknowledges it.
 """
 
 from __future__ import annotations
@@ -28,14 +24,17 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import ShellCommand, hint
 
 PINNED_BY = "etcd-dr tripwire"
-_NEIGHBOURS = timedelta(minutes=15)  # counts that are further apart may have a million writes between them
-_SNAPSHOT_AGE = timedelta(days=1)  # what went since an older snapshot did not go sharply
+_NEIGHBOURS = timedelta(minutes=15)  # Over a longer interval, a million new revisions may be real writes.
+_SNAPSHOT_AGE = timedelta(days=1)  # A drop since an older snapshot may have been gradual.
 
 
 @dataclass(frozen=True, slots=True)
 class TripwireTerms:
-    """It trips when `fall_percent` of all keys are gone, and at least `min_keys`, within `within`. A trip is reported
-    for `hold`, unless its pin is taken away before."""
+    """The thresholds for mass-deletion detection.
+
+    At least `fall_percent` of the keys, and at least `min_keys`, must disappear in the period `within`. The deletion is
+    reported for the duration `hold`, or until its pin is removed.
+    """
 
     fall_percent: float = 30.0
     min_keys: int = 500
@@ -43,12 +42,12 @@ class TripwireTerms:
     hold: timedelta = timedelta(days=7)
 
     def is_fall(self, before: int, after: int) -> bool:
-        """Return whether so many keys are gone."""
+        """Return whether the decrease in the key count reaches both thresholds."""
         lost = before - after
         return lost >= self.min_keys and 100.0 * lost >= self.fall_percent * before
 
     def fall(self, before: int, before_at: datetime, after: int, at: datetime) -> KeyFall | None:
-        """Return the fall between two counts of keys; None: it is none."""
+        """Return the drop between two key counts, or None if it is below the thresholds."""
         if not self.is_fall(before, after):
             return None
         return KeyFall(keys_before=before, before_at=before_at, keys_after=after, at=at)
@@ -56,10 +55,10 @@ class TripwireTerms:
 
 @dataclass(frozen=True, slots=True)
 class KeyReading:
-    """One look at a cluster. `keys` are all live keys, `counted` those without the prefixes that are not counted.
+    """A measurement of a cluster's key count.
 
-    `events` is how many of them are events, which run out by themselves, below `events_below`: those are not counted
-    either. `applied_index` is the member's in the health round before, None where there was none.
+    `keys` includes all live keys. `counted` excludes the ignored prefixes and the Kubernetes Events. `events` is the
+    number of Events under `event_prefixes`. `applied_index` comes from the previous health check, if there was one.
     """
 
     at: datetime
@@ -76,46 +75,50 @@ class KeyReading:
 
 
 def remember(readings: Sequence[KeyReading], newest: KeyReading, *, within: timedelta) -> tuple[KeyReading, ...]:
-    """Return the readings that a later fall can be measured from, oldest first and `newest` last.
+    """Add `newest` to a sliding window of readings, and return the window oldest first.
 
-    Of those only the ones that no later reading exceeds: the highest count of the time is the first.
+    Only readings with more keys than all later readings are kept, so the first reading is the window's maximum.
     """
     if readings and (is_another_history(readings[-1], newest) or readings[-1].events_below != newest.events_below):
         return (newest,)
-    kept = (r for r in readings if r.counted > newest.counted and newest.at - r.at <= within and r.at <= newest.at)
-    return (*kept, newest)
+    window = (
+        reading
+        for reading in readings
+        if reading.counted > newest.counted and newest.at - reading.at <= within and reading.at <= newest.at
+    )
+    return (*window, newest)
 
 
-def fall_between(readings: Sequence[KeyReading], terms: TripwireTerms) -> KeyFall | None:
-    """Return the fall from the highest count that is remembered to the newest one; None: no such fall."""
+def fall_between(readings: Sequence[KeyReading], thresholds: TripwireTerms) -> KeyFall | None:
+    """Return the drop from the highest reading in the window to the newest, or None if it is below the thresholds."""
     highest = readings[0]
     newest = readings[-1]
-    return terms.fall(highest.counted, highest.at, newest.counted, newest.at)
+    return thresholds.fall(highest.counted, highest.at, newest.counted, newest.at)
 
 
-def fall_since(snapshot: Snapshot | None, reading: KeyReading, terms: TripwireTerms) -> KeyFall | None:
-    """Return the fall from a snapshot to a count of all keys; None: no such fall, or they cannot be compared."""
+def fall_since(snapshot: Snapshot | None, reading: KeyReading, thresholds: TripwireTerms) -> KeyFall | None:
+    """Return the drop from a snapshot to a reading, or None if it is too small or the two are not comparable."""
     if snapshot is None or snapshot.lasting_keys is None:
         return None
     summary = snapshot.summary
-    apart = reading.at - snapshot.taken_at
+    elapsed = reading.at - snapshot.taken_at
     is_comparable = (
         summary.cluster_id == id_text(reading.cluster_id)
         and summary.revision <= reading.revision
-        and timedelta(0) <= apart <= _SNAPSHOT_AGE
-        and not _is_raised(reading, summary.revision, applied_index=summary.consistent_index, apart=apart)
+        and timedelta(0) <= elapsed <= _SNAPSHOT_AGE
+        and not _is_raised(reading, summary.revision, applied_index=summary.consistent_index, apart=elapsed)
     )
     if not is_comparable:
         return None
-    return terms.fall(snapshot.lasting_keys, snapshot.taken_at, reading.keys - reading.events, reading.at)
+    return thresholds.fall(snapshot.lasting_keys, snapshot.taken_at, reading.keys - reading.events, reading.at)
 
 
-def fall_between_snapshots(catalogue: Catalogue, terms: TripwireTerms) -> KeyFall | None:
-    """Return the fall from the newest proven snapshot but one to the newest; None: no such fall."""
-    proven = [s for s in catalogue.snapshots if s.is_proven][-2:]
-    if len(proven) < 2:
+def fall_between_snapshots(catalogue: Catalogue, thresholds: TripwireTerms) -> KeyFall | None:
+    """Return the drop between the last two verified snapshots, or None if they show no mass deletion."""
+    verified = [snapshot for snapshot in catalogue.snapshots if snapshot.is_proven][-2:]
+    if len(verified) < 2:
         return None
-    older, newer = proven
+    older, newer = verified
     is_comparable = (
         older.summary.cluster_id is not None
         and is_one_history(older, newer)
@@ -123,38 +126,43 @@ def fall_between_snapshots(catalogue: Catalogue, terms: TripwireTerms) -> KeyFal
     )
     if not is_comparable or older.lasting_keys is None or newer.lasting_keys is None:
         return None
-    return terms.fall(older.lasting_keys, older.taken_at, newer.lasting_keys, newer.taken_at)
+    return thresholds.fall(older.lasting_keys, older.taken_at, newer.lasting_keys, newer.taken_at)
 
 
-def last_good(catalogue: Catalogue, fall: KeyFall, terms: TripwireTerms) -> Snapshot | None:
-    """Return the newest proven snapshot that still has the keys; the newest proven one where none has; None: none."""
-    proven = [s for s in reversed(catalogue.snapshots) if s.is_proven and s.taken_at <= fall.at]
-    whole = (s for s in proven if not terms.is_fall(fall.keys_before, _keys_of(s)))
-    return next(whole, proven[0] if proven else None)
+def last_good(catalogue: Catalogue, drop: KeyFall, thresholds: TripwireTerms) -> Snapshot | None:
+    """Return the newest verified snapshot that still contains the deleted keys.
+
+    Falls back to the newest verified snapshot taken before the drop was detected, or None if there is none.
+    """
+    verified = [
+        snapshot for snapshot in reversed(catalogue.snapshots) if snapshot.is_proven and snapshot.taken_at <= drop.at
+    ]
+    unaffected = (snapshot for snapshot in verified if not thresholds.is_fall(drop.keys_before, _keys_of(snapshot)))
+    return next(unaffected, verified[0] if verified else None)
 
 
-def is_of_what_is_left(snapshot: Snapshot, fall: KeyFall) -> bool:
-    """Return whether a snapshot was taken after the fall: it has about as many keys as were left."""
+def is_of_what_is_left(snapshot: Snapshot, drop: KeyFall) -> bool:
+    """Return whether the snapshot's key count is closer to the count after the drop than to the count before it."""
     keys = _keys_of(snapshot)
-    return keys - fall.keys_after < fall.keys_before - keys
+    return keys - drop.keys_after < drop.keys_before - keys
 
 
 def _keys_of(snapshot: Snapshot) -> int:
-    """Return how many keys it has, without the events as far as they are known."""
+    """Return the snapshot's key count, excluding Events if they were counted."""
     return snapshot.summary.live_keys if snapshot.lasting_keys is None else snapshot.lasting_keys
 
 
-def is_known(catalogue: Catalogue, fall: KeyFall) -> bool:
-    """Return whether a pin of this fall, or of one after it, is in the store already."""
+def is_known(catalogue: Catalogue, drop: KeyFall) -> bool:
+    """Return whether a pin already records this mass deletion or a later one."""
     pins = (snapshot.pin for snapshot in catalogue.snapshots)
-    return any(pin is not None and pin.fall is not None and pin.fall.at >= fall.at for pin in pins)
+    return any(pin is not None and pin.fall is not None and pin.fall.at >= drop.at for pin in pins)
 
 
 def undo_command(namespace: str = "", *, prefix: str = "") -> str:
-    """Return the command that shows what would bring back what was deleted in a namespace last; without a namespace the
-    one that lists what was deleted in all of them. Empty for what can be no namespace.
+    """Return the command that previews restoring a namespace's deleted objects.
 
-    `prefix` tells which cluster is meant, where several share an etcd.
+    Without a namespace, the command lists all deleted objects. An invalid namespace gives an empty string. `prefix`
+    selects the Kubernetes cluster if several share one etcd.
     """
     cluster = f" --etcd-prefix {shlex.quote(prefix)}" if prefix else ""
     if not namespace:
@@ -164,20 +172,20 @@ def undo_command(namespace: str = "", *, prefix: str = "") -> str:
     return f"etcd-dr objects restore -n {namespace} --before-deletion --dry-run{cluster}"
 
 
-def undo_step(fall: KeyFall) -> str:
+def undo_step(drop: KeyFall) -> str:
     """Return a hint that shows which objects can be restored."""
-    if not fall.namespaces:
+    if not drop.namespaces:
         return hint("List the deleted objects:", ShellCommand(undo_command()))
-    first, *others = fall.namespaces
+    first, *others = drop.namespaces
     more = f"Repeat the command for {' and '.join(others)}." if others else ""
     return hint("Preview the objects that can be restored:", ShellCommand(undo_command(first)), more)
 
 
-def pin_reason(fall: KeyFall, *, earlier: Pin | None = None) -> str:
-    """Return the words of the pin. What `earlier` said is kept, unless it was a fall, too."""
+def pin_reason(drop: KeyFall, *, earlier: Pin | None = None) -> str:
+    """Return the reason for a mass-deletion pin, preserving the reason of an earlier pin of another kind."""
     reason = (
-        f"mass deletion: the key count dropped from {fall.keys_before} at {fall.before_at:%Y-%m-%d %H:%M} UTC to "
-        f"{fall.keys_after} at {fall.at:%Y-%m-%d %H:%M} UTC ({-fall.percent:.0f}%)"
+        f"mass deletion: the key count dropped from {drop.keys_before} at {drop.before_at:%Y-%m-%d %H:%M} UTC to "
+        f"{drop.keys_after} at {drop.at:%Y-%m-%d %H:%M} UTC ({-drop.percent:.0f}%)"
     )
     if earlier is None or earlier.fall is not None:
         return reason
@@ -186,7 +194,9 @@ def pin_reason(fall: KeyFall, *, earlier: Pin | None = None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Trip:
-    """A fall that is not acknowledged: the snapshot that was pinned for it, and the first one of what was left."""
+    """An unacknowledged mass deletion, with the IDs of the pinned snapshot and the first snapshot after the
+    deletion.
+    """
 
     fall: KeyFall
     snapshot_id: str
@@ -194,21 +204,22 @@ class Trip:
 
 
 def open_trip(catalogue: Catalogue, *, hold: timedelta, now: datetime) -> Trip | None:
-    """Return the newest fall whose pin is still there, for `hold` after it; None: all is well or acknowledged."""
-    held = [
+    """Return the newest mass deletion that is still pinned and no older than `hold`, or None if there is none."""
+    pinned = [
         (snapshot.pin.fall, snapshot)
         for snapshot in catalogue.snapshots
         if snapshot.pin is not None and snapshot.pin.fall is not None and now - snapshot.pin.fall.at <= hold
     ]
-    if not held:
+    if not pinned:
         return None
-    fall, snapshot = max(held, key=lambda entry: entry[0].at)
-    after = next((s for s in catalogue.snapshots if s.order > snapshot.order and is_of_what_is_left(s, fall)), None)
-    return Trip(fall, str(snapshot.id), str(after.id) if after is not None else None)
+    drop, snapshot = max(pinned, key=lambda entry: entry[0].at)
+    later = (other for other in catalogue.snapshots if other.order > snapshot.order)
+    after = next((other for other in later if is_of_what_is_left(other, drop)), None)
+    return Trip(drop, str(snapshot.id), str(after.id) if after is not None else None)
 
 
 def is_another_history(earlier: KeyReading, later: KeyReading) -> bool:
-    """Return whether what lies between two counts is no course of events: a recovery, or another cluster."""
+    """Return whether the readings come from different clusters, or a recovery took place between them."""
     if later.cluster_id != earlier.cluster_id:
         return True
     if later.revision < earlier.revision or later.raft_term < earlier.raft_term:
@@ -217,10 +228,10 @@ def is_another_history(earlier: KeyReading, later: KeyReading) -> bool:
 
 
 def _is_raised(reading: KeyReading, revision: int, *, applied_index: int | None, apart: timedelta) -> bool:
-    """Return whether a recovery raised revisions since an earlier one: the log has no entries for them.
+    """Return whether the revision has grown by far more than the Raft log, which indicates a revision bump.
 
-    The reading's index is of the health round before, so half a raise is left to what was written
-    since. Without one, time tells.
+    The reading's index comes from the previous health check, so half of the minimum bump is allowed for later writes.
+    If the index is unknown, a large jump in a short time counts as a bump.
     """
     revisions = reading.revision - revision
     if reading.applied_index is None:
