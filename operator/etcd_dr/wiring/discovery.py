@@ -47,7 +47,7 @@ _PARALLEL_CONNECTIONS = 8
 
 
 class ClusterDetector:
-    """Implements ports.discovery.NodeInspector, and builds the target from the result of a discovery.
+    """Inspects nodes (as a `NodeInspector`) and builds a target from the discovered cluster.
 
     If `inspects_this_host` is false, this machine is never treated as a node. The target's tunnels use this object's
     ssh connections, so close it only after the target is no longer used.
@@ -90,9 +90,9 @@ class ClusterDetector:
     def members_on_disk(self, node: DiscoveredNode) -> Sequence[Member]:
         if node.setup is None:
             return ()
-        plane = open_nodes(self._control_plane([node]), self._context.cancellation)
-        with closing(plane), suppress(NodeError, PeekFailed):
-            if members := plane.nodes[0].member_files(deadline=_NODE_SECONDS).database().members:
+        control_plane = open_nodes(self._control_plane([node]), self._context.cancellation)
+        with closing(control_plane), suppress(NodeError, PeekFailed):
+            if members := control_plane.nodes[0].member_files(deadline=_NODE_SECONDS).database().members:
                 return members
         return [Member(0, name, urls, ()) for name, urls in node.setup.launch.initial_members.items()]
 
@@ -113,9 +113,10 @@ class ClusterDetector:
             return [members for members in pool.map(query, etcd.endpoints) if members]
 
     def target_for(self, discovery: Discovery, *, adds_endpoints: bool = True) -> Target:
-        """Return the target with the discovered nodes. At least one of them must have a setup. Raises ConfigError.
+        """Return the target with the discovered nodes, at least one of which must have a detected etcd setup.
 
-        With `adds_endpoints`, the members that the configured endpoints do not cover are added to them.
+        If `adds_endpoints` is set, an endpoint is added for each member that has no configured endpoint. Raises
+        ConfigError if the nodes run etcd in different ways.
         """
         target = self._etcd_target(discovery)
         if target.etcd is not None and self._configured_endpoints and not adds_endpoints:
@@ -158,18 +159,18 @@ class ClusterDetector:
         for node in discovery.nodes:
             if configured_hosts & {node.address, *node.hosts} or (node.is_local and is_local_configured):
                 continue
-            listed = [preferred_url(member.client_urls) for member in discovery.members if node.runs(member)]
+            member_urls = [preferred_url(member.client_urls) for member in discovery.members if node.runs(member)]
             if (endpoint := _endpoint_of(node)) is not None:
                 endpoints.append(endpoint.url)
-            elif not any(listed) and known_urls:
+            elif not any(member_urls) and known_urls:
                 # Client URLs in the store are not trusted. Assume that the node uses the same port as the others.
                 example = urlsplit(known_urls[0])
                 endpoints.append(f"{example.scheme}://{host_and_port(node.address, example.port or 2379)}")
-            endpoints += [url for url in listed if url and (endpoint is None or len(listed) > 1)]
+            endpoints += [url for url in member_urls if url and (endpoint is None or len(member_urls) > 1)]
         return list(dict.fromkeys(endpoints))
 
     def _client_tls(self, nodes: Sequence[DiscoveredNode]) -> ClientTls:
-        """Return the files of the first node that has a client certificate, preferring this host."""
+        """Return the TLS files of the first node that has a client certificate, preferring this host."""
         for node in sorted(nodes, key=lambda node: not node.is_local):
             if node.setup is not None and (self._tls is None or self._tls.cert is None):
                 with suppress(NodeError):
@@ -180,7 +181,11 @@ class ClusterDetector:
 
     def _with_tunnels(self, etcd: EtcdSection, nodes: Sequence[DiscoveredNode]) -> EtcdSection:
         with ThreadPoolExecutor(_PARALLEL_CONNECTIONS, thread_name_prefix="route") as pool:
-            tunneled = [node for node, needs in zip(nodes, pool.map(self._needs_tunnel, nodes), strict=True) if needs]
+            tunneled = [
+                node
+                for node, needs_tunnel in zip(nodes, pool.map(self._needs_tunnel, nodes), strict=True)
+                if needs_tunnel
+            ]
         shells: dict[str, SshShell] = {}
         for node in tunneled:
             shell = self._shell(node)

@@ -1,7 +1,9 @@
-"""The members and nodes of the cluster that the configuration describes, for all that looks at them or works on them.
+"""Builds the connections to a cluster's members and nodes from its configuration.
 
-- Members are reached by etcd's own API or through Talos; nodes over ssh or through Talos' machine API.
-- Libraries are imported by the function that needs them, and nothing is connected before it is used.
+Members are reached through the etcd API or Talos. Nodes are reached through ssh, Kubernetes or the Talos machine API.
+Connections open on first use.
+
+Adapters, workflows and the health and node models are imported on demand, so that snapshot commands do not load them.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config import Target
@@ -56,21 +58,24 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.health.observe_pods import PodsObserver
     from etcd_dr.workflows.nodes.examine import EtcdLook
 
-_ROUND_SHARE = 0.8  # of the doctor's deadline: a health round that comes too late is none
+_ROUND_SHARE = 0.8  # The share of the `doctor` timeout that the health check may use. A late result would be discarded.
 _LOCAL_SECONDS = 300.0
 _FORWARDED_SECONDS = 8.0
 _DOWNGRADE_SECONDS = 5.0
 
 
 def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
-    """Return a connector to the cluster's members by etcd's own API."""
+    """Return a connector that reaches the members through the etcd API."""
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 
     return GrpcEtcdConnector(section, clock=context.clock)
 
 
 def talos_nodes(section: TalosSection, context: Context, *, shares: bool = False) -> TalosNodes:
-    """Return the control plane nodes; nothing is read yet. `shares`: all who ask a node at one time share a connection."""
+    """Return the Talos control-plane nodes without connecting to them.
+
+    If `shares_connections` is set, concurrent requests to a node use a single connection.
+    """
     from etcd_dr.adapters.talos.members import TalosNodes
 
     return TalosNodes(section, clock=context.clock, shares=shares)
@@ -79,10 +84,10 @@ def talos_nodes(section: TalosSection, context: Context, *, shares: bool = False
 def connect_members(
     target: Target, context: Context, *, for_snapshots: bool = False, nodes: TalosNodes | None = None
 ) -> EtcdConnector:
-    """Return a connector to the cluster's members. Raises ConfigError where none is known.
+    """Return a connector to the cluster's members. Raises ConfigError if no members are configured.
 
-    Through Talos, etcd's own API answers for hashes where it is configured too. `for_snapshots`: a member whose state
-    we may not ask still serves a snapshot; a health round reports it.
+    If both Talos and the etcd API are configured, hashes are requested through the etcd API. If `for_snapshots` is set,
+    a member can serve a snapshot even if Talos denies access to its status. The health check reports the denial.
     """
     if target.talos is None:
         return connect_etcd(target.need_etcd(), context)
@@ -94,7 +99,7 @@ def connect_members(
 
 
 def check_members(target: Target, context: Context) -> None:
-    """Raise ConfigError or MemberNotAsked where no connection at all can come about: no matter of single members."""
+    """Raise ConfigError or MemberNotAsked if the connection settings cannot work for any member."""
     if target.watch is not None and not target.has_members:
         return
     connector = connect_members(target, context)
@@ -102,7 +107,7 @@ def check_members(target: Target, context: Context) -> None:
 
 
 def make_scratch(target: Target) -> ScratchSpace:
-    """Return where databases in clear lie on this machine while they are worked on."""
+    """Return the local scratch space for temporary, unencrypted copies of databases."""
     from etcd_dr.adapters.local_files import DirectoryScratch, MemoryScratch
 
     if not target.scratch:
@@ -111,12 +116,12 @@ def make_scratch(target: Target) -> ScratchSpace:
 
 
 class NoMembers:
-    """Observes a cluster of which only backups are known. Made where neither etcd nor Talos is configured."""
+    """A stand-in observer for a cluster that has external backups but no etcd or Talos endpoints."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
 
-    def observe(self, *, looks_at_peers: bool = True) -> Observation:  # noqa: ARG002 - as ClusterObserver
+    def observe(self, *, looks_at_peers: bool = True) -> Observation:  # noqa: ARG002 - matches ClusterObserver
 
         return Observation(self.clock.now(), ())
 
@@ -124,9 +129,9 @@ class NoMembers:
 def cluster_observer(
     target: Target, context: Context, *, total_seconds: float | None = None, nodes: TalosNodes | None = None
 ) -> ClusterObserver:
-    """Return what observes all members of this cluster at once, in `total_seconds` where that is given.
+    """Return an observer that queries all members concurrently.
 
-    `nodes` are Talos', where they are asked more meanwhile.
+    `total_seconds` limits the duration of an observation. Pass `nodes` to share existing Talos connections.
     """
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 
@@ -156,7 +161,10 @@ def _in_pods(target: Target) -> SetMembers | None:
 
 
 def need_statefulset(target: Target) -> None:
-    """Raise ConfigError or MemberNotAsked where etcd runs in pods, and nothing is known of them: a wrong name is no disaster."""
+    """Raise ConfigError or MemberNotAsked if etcd runs in pods and their StatefulSet cannot be found.
+
+    This prevents a mistyped name from being reported as a lost cluster.
+    """
     if (pods := _in_pods(target)) is not None:
         pods.need_set()
 
@@ -168,21 +176,21 @@ def _is_forwarded(target: Target) -> bool:
 
 
 def patience(target: Target, section: Section, key: str) -> float:
-    """Return the seconds that a setting gives a member to answer: unless it is set, more through a tunnel."""
-    usual: timedelta = getattr(section, key)
-    return (
-        _FORWARDED_SECONDS if key not in section.model_fields_set and _is_forwarded(target) else usual.total_seconds()
-    )
+    """Return the timeout in the setting named `key`. The default is longer for tunneled connections."""
+    timeout: timedelta = getattr(section, key)
+    if key not in section.model_fields_set and _is_forwarded(target):
+        return _FORWARDED_SECONDS
+    return timeout.total_seconds()
 
 
 def health_watch(target: Target, context: Context, *, cluster: str) -> HealthWatch:
-    """Return what checks this cluster round after round."""
+    """Return a monitor for repeated health checks of the cluster."""
     from etcd_dr.workflows.health.check_health import HealthWatch
 
-    is_unasked = target.watch is not None and not target.has_members
+    has_only_backups = target.watch is not None and not target.has_members
     return HealthWatch(
         cluster=cluster,
-        observer=NoMembers(context.clock) if is_unasked else cluster_observer(target, context),
+        observer=NoMembers(context.clock) if has_only_backups else cluster_observer(target, context),
         events=context.events,
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         platform=target.runs_on,
@@ -197,17 +205,18 @@ def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
     from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
     from etcd_dr.workflows.health.observe_pods import PodsObserver
 
-    opened = cache(lambda: open_statefulset(section))  # by the first round: a login that fails is a finding
+    # Connect during the first health check, so that an authentication failure is reported as a finding.
+    open_once = cache(lambda: open_statefulset(section))
 
     def read(*, with_volumes: bool) -> StatefulSetReport:
-        with closing(opened()) as pods:
+        with closing(open_once()) as pods:
             return pods.report(with_volumes=with_volumes)
 
     return PodsObserver(read, context.clock)
 
 
 def tripwire_terms(target: Target) -> TripwireTerms | None:
-    """Return when the tripwire for mass deletion trips; None: it is off, or another tool takes the snapshots."""
+    """Return the mass-deletion thresholds, or None if detection is disabled or another tool takes the snapshots."""
 
     section = target.tripwire
     if not section.enabled or target.watch is not None:
@@ -216,7 +225,7 @@ def tripwire_terms(target: Target) -> TripwireTerms | None:
 
 
 def key_counter(target: Target, context: Context) -> KeyCounter | None:
-    """Return what counts this cluster's keys; None where only Talos is configured, which does not pass a count on."""
+    """Return a key counter, or None if the etcd API is not configured. Talos cannot count keys."""
     from etcd_dr.workflows.health.count_keys import KeyCounter
 
     if target.etcd is None:
@@ -230,20 +239,23 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
 
 
 def with_machine_configs(target: Target, context: Context) -> Target:
-    """Return the target of a command that a user runs: machine configurations are stored where role and encryption allow."""
+    """Return the target with a default for `talos.machine_configs`, for commands that a user runs.
+
+    By default, machine configurations are backed up if encryption is enabled and the user has the Talos admin role.
+    """
     from etcd_dr.adapters.talos.talosconfig import own_certificate
 
     section = target.talos
     if section is None or section.machine_configs is not None or not target.encryption.enabled:
         return target
-    wants = TalosRole.ADMIN in own_certificate(talos_nodes(section, context).context()).roles
-    return replace(target, talos=section.model_copy(update={"machine_configs": wants}))
+    is_admin = TalosRole.ADMIN in own_certificate(talos_nodes(section, context).context()).roles
+    return replace(target, talos=section.model_copy(update={"machine_configs": is_admin}))
 
 
 def open_control_plane(target: Target, context: Context) -> ControlPlane:
-    """Return the cluster's nodes; nothing is connected yet. The caller closes it.
+    """Return the cluster's nodes without connecting to them. The caller must close the result.
 
-    Raises ConfigError where nothing describes the nodes.
+    Raises ConfigError if no nodes are configured.
     """
     from etcd_dr.adapters.platforms import open_nodes
 
@@ -252,15 +264,16 @@ def open_control_plane(target: Target, context: Context) -> ControlPlane:
         return open_nodes(section, context.cancellation)
     from etcd_dr.adapters.platforms import pods
 
-    plane = pods.open_nodes(section, context.cancellation)
-    plane.uses_port_forward = lambda: (members := _in_pods(target)) is not None and members.uses_port_forward()
-    return plane
+    control_plane = pods.open_nodes(section, context.cancellation)
+    control_plane.uses_port_forward = lambda: (members := _in_pods(target)) is not None and members.uses_port_forward()
+    return control_plane
 
 
 def node_access(target: Target, context: Context, *, starts_pods: bool = False) -> tuple[NodeAccess, ...]:
-    """Return whether this machine can work on each node. The result is empty if no nodes are known.
+    """Check this machine's access to each node. The result is empty if no nodes are configured.
 
-    For etcd in pods, only the permissions are checked unless `starts_pods`: inspecting a volume starts a pod.
+    If etcd runs in pods, inspecting a volume starts a pod. Unless `starts_pods` is set, only the Kubernetes permissions
+    are checked.
     """
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.workflows.nodes.access import check_node_access, check_talos_access
@@ -274,8 +287,8 @@ def node_access(target: Target, context: Context, *, starts_pods: bool = False) 
                 pods.raise_if_not_recoverable()
             return (NodeAccess(section.statefulset, "Kubernetes API"),)
         if target.control_plane is not None:
-            with closing(open_control_plane(target, context)) as plane:
-                return check_node_access(plane)
+            with closing(open_control_plane(target, context)) as control_plane:
+                return check_node_access(control_plane)
         if target.talos is not None:
             fleet = talos_nodes(target.talos, context)
             fleet.raise_if_not_admin()
@@ -294,9 +307,9 @@ def look_at_talos(
     stored: SnapshotFacts | None,
     with_health: bool = True,
 ) -> TalosObservation:
-    """Return what the nodes say, those of `nodes` or all that are known, and what a health round of their members finds.
+    """Inspect Talos nodes, and check the health of their members if `with_health` is set.
 
-    Raises ConfigError.
+    If `nodes` is empty, all known nodes are inspected. Raises ConfigError if Talos is not configured.
     """
     from etcd_dr.adapters.member_probe import SocketPortProbe
     from etcd_dr.adapters.talos.talosconfig import own_certificate
@@ -308,8 +321,8 @@ def look_at_talos(
         return open_api_server(access)
 
     section = target.need_talos()
-    known = talos_nodes(section, context)
-    addresses = [known.shown(node) for node in nodes] or known.nodes()
+    all_nodes = talos_nodes(section, context)
+    addresses = [all_nodes.shown(node) for node in nodes] or all_nodes.nodes()
     fleet = talos_nodes(section.model_copy(update={"nodes": tuple(addresses)}), context, shares=True)
     return examine_talos(
         fleet,
@@ -328,20 +341,21 @@ def look_at_talos(
 def look_at_hosts(
     target: Target, context: Context, *, nodes: Sequence[str], deadline: float, stored: SnapshotFacts | None
 ) -> HostsObservation:
-    """Return what the nodes show over ssh, and the findings of a health round where etcd's endpoints are known.
+    """Inspect nodes over ssh, and check the health of their members if etcd endpoints are configured.
 
-    `nodes`: names or addresses of the configuration; empty: all. Raises ConfigError, UsageError.
+    `nodes` selects configured nodes by name or address. If it is empty, all nodes are inspected. Raises ConfigError if
+    no nodes are configured, and UsageError if a selected node is unknown.
     """
     from etcd_dr.adapters.platforms import open_nodes
     from etcd_dr.workflows.nodes.examine import choose_named, examine_hosts
 
     need_statefulset(target)
     section = target.need_control_plane()
-    opened = open_nodes(section, context.cancellation)
-    chosen = choose_named(section.nodes or [NodeSection(name=node.name) for node in opened.nodes], nodes)
+    control_plane = open_nodes(section, context.cancellation)
+    chosen = choose_named(section.nodes or [NodeSection(name=node.name) for node in control_plane.nodes], nodes)
     return examine_hosts(
-        [node for node in opened.nodes if not nodes or node.name in chosen],
-        platform=opened.platform,
+        [node for node in control_plane.nodes if not nodes or node.name in chosen],
+        platform=control_plane.platform,
         clock=context.clock,
         deadline=deadline,
         etcd=_etcd_look(target, context, seconds=patience(target, target.health, "timeout"), deadline=deadline)
@@ -354,9 +368,9 @@ def look_at_hosts(
 def look_at_silent(
     target: Target, context: Context, *, endpoints: Collection[str], names: Collection[str | None], deadline: float
 ) -> HostsObservation | TalosObservation:
-    """Return what the nodes of silent members show; all nodes where none can be told by its address or name.
+    """Inspect the nodes of unreachable members, or all nodes if none matches by address or name.
 
-    Raises ConfigError where the configuration describes no nodes.
+    Raises ConfigError if no nodes are configured.
     """
     from etcd_dr.workflows.nodes.examine import choose_silent
 
@@ -371,7 +385,7 @@ def look_at_silent(
 def _etcd_look(
     target: Target, context: Context, *, seconds: float, deadline: float, nodes: TalosNodes | None = None
 ) -> EtcdLook:
-    """Return how members are asked: each for `seconds` at most, and all before the doctor's own deadline."""
+    """Build the health check for `doctor`, which waits up to `seconds` per member and finishes before `deadline`."""
     from etcd_dr.workflows.nodes.examine import EtcdLook
 
     total = _ROUND_SHARE * deadline
@@ -381,11 +395,8 @@ def _etcd_look(
     return EtcdLook(observer.observe, thresholds, CancellablePause(context.cancellation))
 
 
-# Upgrades
-
-
 def look_at_cluster(target: Target, context: Context) -> ClusterRound:
-    """Return a health round of all members. Raises ConfigError."""
+    """Query all members once for a health check. Raises ConfigError if the connection settings are invalid."""
 
     from etcd_dr.domain.health.findings.rule import ClusterRound
 
@@ -397,40 +408,47 @@ def look_at_cluster(target: Target, context: Context) -> ClusterRound:
 def look_at_nodes(
     target: Target, context: Context, cluster: ClusterRound, *, reads_logs: bool = True, deadline: float
 ) -> Mapping[int, SurveyedMember]:
-    """Return what the node of each listed member tells, or why it tells nothing; empty where the configuration knows no way to any.
+    """Inspect each member's node before an upgrade, and return the results by member ID.
 
-    Raises ConfigError, Cancelled.
+    If a node cannot be inspected, its entry gives the reason. The result is empty if no nodes are configured. Raises
+    ConfigError or Cancelled.
     """
     from etcd_dr.adapters.platforms import open_nodes
     from etcd_dr.workflows.nodes.examine import examine_hosts
     from etcd_dr.workflows.upgrades.survey import nodes_by_member, with_unreached
 
     if target.talos is not None:
-        found, failures = _read_talos_members(target, context, cluster, reads_logs=reads_logs, deadline=deadline)
-        context.raise_if_cancelled()  # a node that was not waited for is no node that cannot be read
-        return with_unreached(found, cluster, failures)
+        members, failures = _read_talos_members(target, context, cluster, reads_logs=reads_logs, deadline=deadline)
+        context.raise_if_cancelled()  # do not report a cancellation as an unreadable node
+        return with_unreached(members, cluster, failures)
     if target.control_plane is None:
         return {}
 
-    opened = open_nodes(target.control_plane, context.cancellation)
-    seen = examine_hosts(
-        opened.nodes, platform=opened.platform, clock=context.clock, deadline=deadline, reads_logs=reads_logs
+    control_plane = open_nodes(target.control_plane, context.cancellation)
+    observation = examine_hosts(
+        control_plane.nodes,
+        platform=control_plane.platform,
+        clock=context.clock,
+        deadline=deadline,
+        reads_logs=reads_logs,
     )
-    context.raise_if_cancelled()  # as above
-    listed = cluster.view.members
-    nodes = nodes_by_member(replace(seen, members=listed.members if listed is not None else ()))
-    known = {node.node for node in nodes.values()}
-    silent = {
-        each.name: each.failure.message
-        if each.failure
-        else each.why_unknown or "no etcd member of this cluster was found on the node"
-        for each in seen.nodes
-        if each.name not in known
-    }
-    # By their addresses as well: members may be called otherwise than their nodes are here.
+    context.raise_if_cancelled()  # do not report a cancellation as an unreadable node
+    member_list = cluster.view.members
+    nodes = nodes_by_member(replace(observation, members=member_list.members if member_list is not None else ()))
+    member_nodes = {node.node for node in nodes.values()}
+    problems: dict[str, str] = {}
+    for report in observation.nodes:
+        if report.name in member_nodes:
+            continue
+        if report.failure:
+            problems[report.name] = report.failure.message
+        else:
+            problems[report.name] = report.why_unknown or "no etcd member of this cluster was found on the node"
+
+    # Also index the problems by address, because a member's name can differ from its node's configured name.
     addresses = {node.address: node.name for node in target.control_plane.nodes if node.address}
-    by_address = {address: silent[name] for address, name in addresses.items() if name in silent}
-    return with_unreached(nodes, cluster, silent | by_address)
+    by_address = {address: problems[name] for address, name in addresses.items() if name in problems}
+    return with_unreached(nodes, cluster, problems | by_address)
 
 
 def _read_talos_members(
@@ -440,28 +458,39 @@ def _read_talos_members(
     from etcd_dr.adapters.talos.members import TalosMemberFiles
     from etcd_dr.workflows.upgrades.survey import look_at_talos as survey_talos
 
-    def read(node: TalosNode, member_id: int | None, left: Callable[[], float]) -> MemberRecords:
-        files = TalosMemberFiles(node, left=left, cancellation=context.cancellation)
+    def read(node: TalosNode, member_id: int | None, remaining_seconds: Callable[[], float]) -> MemberRecords:
+        files = TalosMemberFiles(node, left=remaining_seconds, cancellation=context.cancellation)
         return read_member_records(files, member_id=member_id, reads_log=reads_logs)
 
     nodes = talos_nodes(target.need_talos(), context)
     return survey_talos(nodes, cluster, read=read, clock=context.clock, deadline=deadline)
 
 
-def open_directory(path: Path, context: Context, *, wal: str | None) -> tuple[Callable[[], MemberFiles], Path]:
-    """Return what lists and reads a data directory on this machine, and its database. Raises UnsupportedFormat, FileUnreadable."""
+class LocalDataDirectory(NamedTuple):
+    """An etcd data directory on this machine. Each call to `open_files` lists its files again."""
+
+    open_files: Callable[[], MemberFiles]
+    database: Path
+
+
+def open_directory(path: Path, context: Context, *, wal: str | None) -> LocalDataDirectory:
+    """Locate the database and the WAL in a local data directory.
+
+    Raises FileUnreadable if `path` is not a readable directory, and UnsupportedFormat if either is missing.
+    """
     from etcd_dr.adapters.platforms.member_files import ShellMemberFiles
     from etcd_dr.adapters.platforms.shell import LocalShell, Visit
     from etcd_dr.workflows.objects.data_directory import find_data_directory
 
-    found = find_data_directory(path, wal=Path(wal) if wal else None)  # first: it says why a path may not be looked at
+    # This call comes before `is_dir`, because it reports why a path is inaccessible.
+    directory = find_data_directory(path, wal=Path(wal) if wal else None)
     if not path.is_dir():
         raise FileUnreadable(
             "the path is not a directory",
             subject=str(path),
             next_step="Specify etcd's data directory (the value of its --data-dir flag).",
         )
-    if found is None or found.database is None or found.wal is None:
+    if directory is None or directory.database is None or directory.wal is None:
         raise UnsupportedFormat(
             "the database or the WAL is missing, and the upgrade check requires both",
             subject=str(path),
@@ -470,18 +499,26 @@ def open_directory(path: Path, context: Context, *, wal: str | None) -> tuple[Ca
             f"{path}/member/snap/db.",
         )
     shell = LocalShell(str(path), place=str(path), cancellation=context.cancellation)
-    places = str(found.database.parent), str(found.wal)
-    return (lambda: ShellMemberFiles(Visit.begin(shell, deadline=_LOCAL_SECONDS), *places)), found.database
+    snap_dir = str(directory.database.parent)
+    wal_dir = str(directory.wal)
+
+    def open_files() -> MemberFiles:
+        return ShellMemberFiles(Visit.begin(shell, deadline=_LOCAL_SECONDS), snap_dir, wal_dir)
+
+    return LocalDataDirectory(open_files, directory.database)
 
 
 def read_directory(path: Path, context: Context, *, wal: str | None) -> SurveyedMember:
-    """Return what a data directory on this machine tells, or a copy of one. Raises as `open_directory`, and NodeError."""
+    """Inspect a local data directory, or a copy of one, for an upgrade check.
+
+    Raises FileUnreadable, UnsupportedFormat or NodeError if the directory cannot be read.
+    """
     from etcd_dr.adapters.platforms.member_files import read_member_records
     from etcd_dr.domain.health.upgrade_survey import SETTINGS, SurveyedMember
 
-    open_files, _ = open_directory(path, context, wal=wal)
-    records = read_member_records(open_files(), member_id=None)
-    label = next((each.name for each in records.stored_list if each.id == records.member_id), "") or str(path)
+    directory = open_directory(path, context, wal=wal)
+    records = read_member_records(directory.open_files(), member_id=None)
+    label = next((member.name for member in records.stored_list if member.id == records.member_id), "") or str(path)
     return SurveyedMember(
         label,
         records.member_id,
@@ -492,7 +529,11 @@ def read_directory(path: Path, context: Context, *, wal: str | None) -> Surveyed
 
 
 def ask_downgrade(target: Target, context: Context, minor: str) -> str | None:
-    """Return why etcd would not go back to a minor, empty where it would, and None where it cannot be asked. Nothing is changed."""
+    """Check whether etcd would accept a downgrade to `minor`, without changing the cluster.
+
+    Returns etcd's reason for rejecting the downgrade, an empty string if it is allowed, or None if no member can be
+    queried.
+    """
     if target.etcd is None:
         return None
 
@@ -511,15 +552,18 @@ def ask_downgrade(target: Target, context: Context, minor: str) -> str | None:
 
 @contextmanager
 def open_member_files(target: Target, context: Context, node: str) -> Iterator[Callable[[], MemberFiles]]:
-    """Lend what lists and reads the files of the member on a node; each call lists them anew. Raises ConfigError, NodeError, EtcdError."""
+    """Yield a function that opens the files of the member on `node`. Each call lists the files again.
+
+    Raises ConfigError, NodeError or EtcdError if the node cannot be accessed.
+    """
     if target.talos is not None:
         from etcd_dr.adapters.talos.members import TalosMemberFiles
 
-        with closing(talos_nodes(target.need_talos(), context).open(node)) as opened:
-            stop = context.cancellation
-            yield lambda: TalosMemberFiles(opened, left=lambda: _LOCAL_SECONDS, cancellation=stop)
+        with closing(talos_nodes(target.need_talos(), context).open(node)) as connection:
+            cancellation = context.cancellation
+            yield lambda: TalosMemberFiles(connection, left=lambda: _LOCAL_SECONDS, cancellation=cancellation)
         return
 
-    with closing(open_control_plane(target, context)) as plane:
-        [chosen] = [each for each in plane.nodes if each.name == node]
+    with closing(open_control_plane(target, context)) as control_plane:
+        [chosen] = [candidate for candidate in control_plane.nodes if candidate.name == node]
         yield lambda: chosen.member_files(deadline=_LOCAL_SECONDS)

@@ -1,7 +1,7 @@
-"""What recoveries, drills and kits work with, as one configuration has it.
+"""Builds the dependencies of recoveries, restore checks and break-glass kits from the configuration.
 
-- Where Talos is configured and no other way to the nodes is, a recovery looks at them and drives them through its API.
-- Adapters and workflows are imported where they are made: a command loads what it uses.
+If Talos is the only configured access to the nodes, a recovery inspects and controls them through the Talos API.
+Adapters and workflows are imported on demand, so that a command loads only the modules that it uses.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 
 def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> KitPorts:
-    """Return what a check of a kit works with; keys are read when they are needed."""
+    """Return the dependencies for checking a break-glass kit. The decoder loads the private keys on demand."""
     from etcd_dr.adapters.etcd_programs import EtcdutlRestorer
     from etcd_dr.adapters.identity_files import known_keys
     from etcd_dr.adapters.local_files import LocalScratchDirectories
@@ -97,9 +97,10 @@ def find_differences(
     restores: bool = True,
     put_back: Mapping[str, tuple[str, ...]] | None = None,
 ) -> tuple[Difference, ...]:
-    """Return where a snapshot does not fit the nodes and logins of today; `restores` and `put_back` as in Surroundings.
+    """Compare the environment recorded in a snapshot with the current nodes and etcd credentials.
 
-    Without a `control_plane`, the one that the target describes is opened for this question. Raises Cancelled.
+    See `RestoreEnvironment` for `restores` and `put_back`. If `control_plane` is None, the target's nodes are opened
+    for the duration of the call. Raises Cancelled if the command is interrupted.
     """
     from etcd_dr.workflows.nodes.compare import Surroundings, compare_surroundings
 
@@ -108,13 +109,14 @@ def find_differences(
 
         return parse_encryption_config(body, subject=subject)
 
-    with ExitStack() as opened:
+    with ExitStack() as stack:
         if control_plane is None and target.control_plane is not None:
             try:
-                control_plane = opened.enter_context(closing(open_control_plane(target, archive.context)))
+                control_plane = stack.enter_context(closing(open_control_plane(target, archive.context)))
             except ConfigError:
-                control_plane = None  # what needs the nodes says so by itself
-        surroundings = Surroundings(
+                control_plane = None  # operations that require the nodes report this error themselves
+        login = ConfiguredToolset(target, archive.context).login
+        environment = Surroundings(
             target=target,
             archive=archive,
             decoder=lambda: make_decoder(target.encryption, tools=target.tools),
@@ -122,9 +124,9 @@ def find_differences(
             restores=restores,
             put_back=put_back or {},
             list_keys=list_keys,
-            login=login.in_use if (login := ConfiguredToolset(target, archive.context).login) is not None else None,
+            login=login.in_use if login is not None else None,
         )
-        return compare_surroundings(snapshot, surroundings)
+        return compare_surroundings(snapshot, environment)
 
 
 def is_driven_by_talos(target: Target) -> bool:
@@ -134,21 +136,21 @@ def is_driven_by_talos(target: Target) -> bool:
 def assess_ports(
     target: Target, store: ObjectStore | None, context: Context, *, control_plane: ControlPlane | None
 ) -> AssessPorts:
-    """Return everything that is looked at; what is not configured is left out."""
+    """Return the dependencies of a recovery assessment. Sources that are not configured are None."""
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.talos_steps import SeenTalosNodes
 
     need_statefulset(target)
-    seen: SeenControlPlane | None = control_plane
+    nodes: SeenControlPlane | None = control_plane
     if is_driven_by_talos(target):
         section = target.need_talos()
-        seen = SeenTalosNodes(talos_nodes(section, context), call_deadline=section.request_timeout.total_seconds())
-    asks_members = target.etcd is not None or target.talos is not None
+        nodes = SeenTalosNodes(talos_nodes(section, context), call_deadline=section.request_timeout.total_seconds())
+    has_endpoints = target.etcd is not None or target.talos is not None
     return AssessPorts(
         context=context,
-        observer=cluster_observer(target, context) if asks_members else None,
-        connector=connect_members(target, context) if asks_members else None,
-        control_plane=seen,
+        observer=cluster_observer(target, context) if has_endpoints else None,
+        connector=connect_members(target, context) if has_endpoints else None,
+        control_plane=nodes,
         store=store,
         pause=CancellablePause(context.cancellation),
         limits=snapshot_limits(target),
@@ -157,7 +159,7 @@ def assess_ports(
 
 
 def recovery_limits(target: Target) -> RecoveryLimits:
-    """Return how long a recovery waits."""
+    """Return the recovery timeouts for the target's platform."""
     from etcd_dr.workflows.recovery.work import RecoveryLimits, patient_talos_limits
 
     if not is_driven_by_talos(target):
@@ -179,23 +181,23 @@ def recovery_journal(
     only_reads: bool = True,
     trust_unsigned: Collection[str] = (),
 ) -> JournalStore:
-    """Return the journal of this cluster's recoveries: in the state directory, and mirrored where there is a store.
+    """Return the cluster's recovery journal, which is stored locally and mirrored to `store` if there is one.
 
-    `state_dir` is the directory for all clusters. With `only_reads` neither place is given what the other one has.
-    `trust_unsigned` are the recoveries that a person vouches for where no signer does.
+    `state_dir` is shared by all clusters. If `read_only` is set, the two copies are not synchronized. `trust_unsigned`
+    lists the IDs of recoveries to accept without a trusted signature.
     """
     from etcd_dr.adapters.journal import DirectoryJournal
     from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
 
-    here = DirectoryJournal(recoveries_dir(state_dir, layout.cluster))
+    local = DirectoryJournal(recoveries_dir(state_dir, layout.cluster))
     if store is None:
-        return here
-    there = StoreJournal(Archive(store, layout, context), trust_unsigned=trust_unsigned)
-    return MirroredJournal(here, there, context, only_reads=only_reads, need_vouched=there.need_vouched)
+        return local
+    remote = StoreJournal(Archive(store, layout, context), trust_unsigned=trust_unsigned)
+    return MirroredJournal(local, remote, context, only_reads=only_reads, need_vouched=remote.need_vouched)
 
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:
-    """Return where the recoveries of one cluster lie on this machine."""
+    """Return the local directory that contains a cluster's recoveries."""
     return state_dir.absolute() / cluster / "recoveries"
 
 
@@ -210,11 +212,11 @@ def recovery_ports(
     without_store: bool = False,
     trust_unsigned: Collection[str] = (),
 ) -> RecoveryPorts:
-    """Return everything that `run_plan`, `resume_recovery` and `abort_recovery` talk to.
+    """Return the dependencies of `run_plan`, `resume_recovery` and `abort_recovery`.
 
-    `without_store`: nothing is written to the store, so there is no lock, no mirror and no fresh snapshot.
-    `trust_unsigned`: the recoveries that a person vouches for. Raises ConfigError and FileUnreadable for keys and
-    certificates.
+    If `without_store` is set, the recovery writes no lock, journal copy or new snapshot to the store. `trust_unsigned`
+    lists the IDs of recoveries to accept without a trusted signature. Raises ConfigError or FileUnreadable if a key or
+    certificate cannot be used.
     """
     from etcd_dr.adapters.journal import DirectoryWorkPlaces
     from etcd_dr.workflows.recovery.work import RecoveryPorts
@@ -223,7 +225,7 @@ def recovery_ports(
     etcd = None if on_talos and target.etcd is None else connect_etcd(target.need_etcd(), context)
 
     def api_server(access: ApiAccess) -> ApiServer:
-        # Its library takes a second to load, and is wanted when etcd serves again.
+        # The kubernetes library takes a second to load, and is not needed until etcd is running again.
         from etcd_dr.adapters.kubernetes.control_plane import open_api_server
 
         return open_api_server(access)
@@ -236,13 +238,13 @@ def recovery_ports(
 
     pods = target.control_plane.pods if target.control_plane is not None else None
     tools = ConfiguredToolset(target, context, Archive(store, layout, context) if store is not None else None)
-    kept_in = None if without_store else store
+    journal_store = None if without_store else store
     return RecoveryPorts(
         tools=tools.with_identities(),
         etcd=etcd,
         pause=CancellablePause(context.cancellation),
         journal=recovery_journal(
-            kept_in, layout, context, state_dir=state_dir, only_reads=False, trust_unsigned=trust_unsigned
+            journal_store, layout, context, state_dir=state_dir, only_reads=False, trust_unsigned=trust_unsigned
         ),
         work_places=DirectoryWorkPlaces(recoveries_dir(state_dir, layout.cluster)),
         control_plane=control_plane,

@@ -121,49 +121,60 @@ class Session(recovery_session.Session):
 
 
 def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, Statement]:
-    """Return what was said about members by name, also of several with commas between them.
+    """Parse the values of --lost and --intact, which can be comma-separated, into a statement per member name.
 
-    Raises UsageError where both were said of one member.
+    Raises UsageError if a member is declared both lost and intact.
     """
-    gone, safe = (
-        [name for each in said for name in map(str.strip, each.split(",")) if name] for said in (lost, intact)
-    )
-    if both := set(gone) & set(safe):
+    lost_names = _split_names(lost)
+    intact_names = _split_names(intact)
+    if both := set(lost_names) & set(intact_names):
         raise UsageError(
             "a member cannot be declared both lost and intact",
             subject=min(both),
             next_step="Specify the member with either --lost or --intact.",
         )
-    return dict.fromkeys(gone, Statement.LOST) | dict.fromkeys(safe, Statement.INTACT)
+    return dict.fromkeys(lost_names, Statement.LOST) | dict.fromkeys(intact_names, Statement.INTACT)
 
 
-def parse_plan_choice(said: PlanChoice) -> Choice:
-    """Return what was said. A snapshot that is named means that a snapshot is to be restored. Raises UsageError."""
-    names_snapshot = any(each is not None for each in (said.snapshot, said.at, said.revision))
-    way = Way(said.way) if said.way else Way.RESERVE if said.volume else None
-    if names_snapshot and way not in (None, Way.RESTORE):
-        subject = f"--method {said.way}" if said.way else "--volume"
+def _split_names(values: Sequence[str]) -> list[str]:
+    names = (name.strip() for name in ",".join(values).split(","))
+    return [name for name in names if name]
+
+
+def parse_plan_choice(flags: PlanChoice) -> Choice:
+    """Convert command options to a recovery choice. Specifying a snapshot implies the restore method.
+
+    Raises UsageError if the options conflict.
+    """
+    names_snapshot = any(value is not None for value in (flags.snapshot, flags.at, flags.revision))
+    method = None
+    if flags.way:
+        method = Way(flags.way)
+    elif flags.volume:
+        method = Way.RESERVE
+    if names_snapshot and method not in (None, Way.RESTORE):
+        subject = f"--method {flags.way}" if flags.way else "--volume"
         raise UsageError(
             f"{subject} cannot be combined with a snapshot or restore point",
             subject=subject,
             next_step="Remove one of the conflicting options.",
         )
-    if said.volume and way is not Way.RESERVE:
+    if flags.volume and method is not Way.RESERVE:
         raise UsageError(
             "this recovery method cannot be combined with --volume",
-            subject=f"--method {way}",
+            subject=f"--method {method}",
             next_step="Remove one of the conflicting options.",
         )
     options = PlanOptions(
-        way=Way.RESTORE if names_snapshot or (said.roll_back and way is not Way.RESERVE) else way,
-        member=said.member or "",
-        selector=named_selector(said.snapshot, at=said.at, revision=said.revision, now=datetime.now(UTC)),
-        foreign_snapshot=said.foreign_snapshot,
-        roll_back=said.roll_back,
-        other_minor=said.other_minor,
-        no_bump=said.no_bump,
-        put_back=tuple(said.put_back),
-        trust_unsigned=tuple(said.trust_unsigned),
-        volumes=tuple(dict.fromkeys(said.volume)),
+        way=Way.RESTORE if names_snapshot or (flags.roll_back and method is not Way.RESERVE) else method,
+        member=flags.member or "",
+        selector=named_selector(flags.snapshot, at=flags.at, revision=flags.revision, now=datetime.now(UTC)),
+        foreign_snapshot=flags.foreign_snapshot,
+        roll_back=flags.roll_back,
+        other_minor=flags.other_minor,
+        no_bump=flags.no_bump,
+        put_back=tuple(flags.put_back),
+        trust_unsigned=tuple(flags.trust_unsigned),
+        volumes=tuple(dict.fromkeys(flags.volume)),
     )
-    return Choice(parse_statements(said.lost, said.intact), options, said.typed())
+    return Choice(parse_statements(flags.lost, flags.intact), options, flags.typed())

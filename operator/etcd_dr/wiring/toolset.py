@@ -1,6 +1,6 @@
-"""What snapshots are taken, verified, imported and rehearsed with, as one cluster's configuration has it.
+"""Builds the dependencies of the snapshot workflows from a cluster's configuration.
 
-Adapters and workflows are imported where they are made: a command that needs none of them loads none.
+Adapters and workflows are imported on demand, so that a command loads only the modules that it uses.
 """
 
 from __future__ import annotations
@@ -56,10 +56,13 @@ _MOST_TOKEN_BYTES = 4096
 
 
 class ConfiguredToolset:
-    """Implements workflows.Toolset. Keys and recipients in files are read once: a long process makes one for each run.
+    """Provides the dependencies that workflows declare in Protocols such as `DrillDependencies`.
 
-    The store of `archive` is open, and its owner closes it. `guard` None: nothing else of this process works on the
-    members.
+    Each dependency is built on first access and then cached. Access raises ConfigError if the dependency is not
+    configured, and FileUnreadable or RecipientInvalid if a key is unusable. Key files are read only once, so a
+    long-running process creates a new instance for each run.
+
+    The caller opens and closes the store of `archive`. Pass a shared `guard` if other threads also work on the members.
     """
 
     def __init__(
@@ -78,7 +81,7 @@ class ConfiguredToolset:
         self._environ = environ
 
     def with_identities(self) -> Self:
-        """Return it once the identities are read: a file that was named and cannot be used is said before any work."""
+        """Load the private keys and return self, so that an unusable key file is reported before any work starts."""
         ensure_configured(self.decoder)
         return self
 
@@ -89,6 +92,7 @@ class ConfiguredToolset:
 
     @cached_property
     def archive(self) -> Archive:
+        """The cluster's snapshot archive, bound to this toolset's context."""
         if self._archive is None:
             raise AssertionError("the workflow requires a store, but none was provided")
         return self._archive.with_context(self.context)
@@ -107,10 +111,12 @@ class ConfiguredToolset:
 
     @cached_property
     def connector(self) -> EtcdConnector:
+        """The connector for taking snapshots, which uses either the etcd API or Talos."""
         return connect_members(self._target, self.context, for_snapshots=True)
 
     @cached_property
     def etcd(self) -> EtcdConnector | None:
+        """The etcd API connector, if configured. Unlike Talos, it can request the hash at any revision."""
         return connect_etcd(self._target.etcd, self.context) if self._target.etcd is not None else None
 
     @cached_property
@@ -130,7 +136,7 @@ class ConfiguredToolset:
     @cached_property
     def scratch(self) -> ScratchSpace:
 
-        steady_allocator()  # whole databases pass through here
+        steady_allocator()  # limits memory growth while entire databases are streamed
         return make_scratch(self._target)
 
     @cached_property
@@ -179,10 +185,10 @@ class ConfiguredToolset:
 def make_encoder(
     encryption: EncryptionSection, compression: CompressionSection, *, tools: ToolsSection | None = None
 ) -> EnvelopeEncoder:
-    """Return the encoder for new snapshots. Raises FileUnreadable, RecipientInvalid.
+    """Return the encoder for new snapshots. Raises FileUnreadable or RecipientInvalid for an unusable recipient.
 
-    With `tools` it is about to be used here: the programs that its recipients need are tried out, which raises
-    ToolMissing and ToolFailed.
+    If `tools` is given, the external programs that the recipients require are tested too, which can raise ToolMissing
+    or ToolFailed.
     """
     from etcd_dr.adapters.codec import EnvelopeEncoder, parse_recipients, read_recipients_files
 
@@ -200,24 +206,29 @@ def make_encoder(
 
 
 def make_decoder(encryption: EncryptionSection, *, tools: ToolsSection) -> EnvelopeDecoder:
-    """Return the decoder with the identities at hand, some of which need a program. Raises FileUnreadable, RecipientInvalid."""
+    """Return a decoder for the configured private keys. `tools` locates any programs that the keys require.
+
+    Raises FileUnreadable or RecipientInvalid if a key file is unusable.
+    """
     from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 
     return EnvelopeDecoder(read_identity_files(encryption.identity_files), tools=tools.directories)
 
 
 def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
-    """Return what is gathered with each snapshot, None where nothing is. Raises ConfigError where files of nodes are
-    asked for and nothing describes the nodes."""
+    """Return the sources of the companion files to store with each snapshot, or None if there are none.
+
+    Raises ConfigError if files are requested from the nodes, but no nodes are configured.
+    """
     from etcd_dr.adapters.companions import LocalFiles, NodeFiles
     from etcd_dr.workflows.snapshots.companions import CompanionOrder
 
-    said = target.companions
+    section = target.companions
     keeps_machine_configs = target.talos is not None and target.talos.machine_configs
-    if not said.is_asked_for and not keeps_machine_configs:
+    if not section.is_asked_for and not keeps_machine_configs:
         return None
-    sources: list[CompanionSource] = [LocalFiles(said.files)] if said.files else []
-    if said.node_files or said.kubeadm:
+    sources: list[CompanionSource] = [LocalFiles(section.files)] if section.files else []
+    if section.node_files or section.kubeadm:
         if target.control_plane is None:
             raise ConfigError(
                 "cannot collect companion files from the nodes because no nodes are configured",
@@ -225,18 +236,18 @@ def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
                 next_step="Describe the nodes in the control_plane section, or remove companions.node_files and "
                 "companions.kubeadm.",
             )
-        optional = KUBEADM_FILES if said.kubeadm else ()
+        optional = KUBEADM_FILES if section.kubeadm else ()
         open_plane = partial(open_control_plane, target, context)
-        sources.append(NodeFiles(open_plane, paths=said.node_files, optional=optional))
+        sources.append(NodeFiles(open_plane, paths=section.node_files, optional=optional))
     if keeps_machine_configs:
         from etcd_dr.adapters.talos.members import MachineConfigs
 
         sources.append(MachineConfigs(talos_nodes(target.need_talos(), context)))
-    return CompanionOrder(sources, said)
+    return CompanionOrder(sources, section)
 
 
 def _key_files(target: Target) -> KeyFiles:
-    """Return what tries the API server's key files: those among the companions, and the one that the configuration names."""
+    """Return the parser for EncryptionConfiguration files, and the configured local file if there is one."""
     from etcd_dr.adapters.companions import LocalFiles
     from etcd_dr.workflows.snapshots.expectations import KeyFiles
 
@@ -245,30 +256,36 @@ def _key_files(target: Target) -> KeyFiles:
 
         return read_keys(body, subject)
 
-    named = target.companions.encryption_config
-    return KeyFiles(read, LocalFiles([str(named.absolute())]) if named is not None else None)
+    path = target.companions.encryption_config
+    return KeyFiles(read, LocalFiles([str(path.absolute())]) if path is not None else None)
 
 
 def snapshot_limits(target: Target) -> SnapshotLimits:
-    """Return the limits of one run. Where only Talos leads to the members, their hashes are computed from copies."""
-    said = target.snapshot
-    total = target.snapshot.total_timeout
+    """Return the timeouts and limits for taking a snapshot.
+
+    If the members are reachable only through Talos, their hashes are computed from copies of their databases.
+    """
+    section = target.snapshot
+    total_timeout = target.snapshot.total_timeout
     talos = target.talos
-    reached = talos or target.etcd
+    connection = talos or target.etcd
     limits = SnapshotLimits(
-        call_deadline=patience(target, reached, "request_timeout") if reached else 5.0,
-        stall_deadline=said.stall_timeout.total_seconds(),
-        total_deadline=total.total_seconds() if total is not None else None,
-        attempts=said.attempts,
-        hash_live_members=said.hash_live_members,
-        hash_max_bytes=said.hash_max_bytes,
-        names_in_clear=said.names_in_clear,
+        call_deadline=patience(target, connection, "request_timeout") if connection else 5.0,
+        stall_deadline=section.stall_timeout.total_seconds(),
+        total_deadline=total_timeout.total_seconds() if total_timeout is not None else None,
+        attempts=section.attempts,
+        hash_live_members=section.hash_live_members,
+        hash_max_bytes=section.hash_max_bytes,
+        names_in_clear=section.names_in_clear,
     )
     return limits if talos is None or target.etcd is not None else limits.by_copies(is_wanted=talos.compare_copies)
 
 
 def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> EtcdPrograms:
-    """Return what finds etcd's programs: the configured directories, those of the environment, then PATH."""
+    """Return a finder for etcd binaries.
+
+    It searches the configured directories first, then the directories from the environment, and then PATH.
+    """
     from etcd_dr.adapters.etcd_programs import InstalledPrograms, named_directories
 
     directories = [*target.tools.directories, *named_directories(environ)]
@@ -276,7 +293,7 @@ def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> Et
 
 
 def make_member_host(programs: EtcdPrograms, context: Context) -> MemberHost:
-    """Return what starts a throw-away etcd on this machine."""
+    """Return a host that runs temporary etcd members on this machine."""
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
     from etcd_dr.adapters.local_cluster import TlsFiles
     from etcd_dr.adapters.local_cluster.single_member import ThrowawayMembers
@@ -292,24 +309,24 @@ def make_member_host(programs: EtcdPrograms, context: Context) -> MemberHost:
 def watch_order(
     target: Target, *, taken_by: str, newest: int, at_once: int, token_file: Path | None = None
 ) -> WatchOrder:
-    """Return the order for one round over a target that is watched. Raises FileUnreadable for a token that cannot be read."""
+    """Build the request for a scan of external backups. Raises FileUnreadable if the token file cannot be read."""
     from etcd_dr.workflows.watched.look import WatchOrder
 
     section = target.watch
-    named = token_file or (section.token_file if section is not None else None)
+    path = token_file or (section.token_file if section is not None else None)
     return WatchOrder(
         taken_by=taken_by,
         newest=newest,
         at_once=at_once,
-        server_token=_read_token(named) if named is not None else None,
+        server_token=_read_token(path) if path is not None else None,
         labels=dict(target.labels),
     )
 
 
 def _read_token(file: Path) -> str:
     try:
-        with file.open("rb") as opened:
-            return opened.read(_MOST_TOKEN_BYTES).decode()
+        with file.open("rb") as stream:
+            return stream.read(_MOST_TOKEN_BYTES).decode()
     except (OSError, UnicodeDecodeError) as error:
         raise FileUnreadable(
             f"cannot read the token file: {getattr(error, 'strerror', None) or 'not a text file'}",
@@ -320,7 +337,7 @@ def _read_token(file: Path) -> str:
 
 
 def rehearsal_ports(target: Target, context: Context, *, environ: Mapping[str, str]) -> RehearsalPorts:
-    """Return what a rehearsal works with on this machine."""
+    """Return the dependencies for rehearsing an upgrade on this machine."""
     from etcd_dr.adapters.local_cluster.single_member import IsolatedEtcds
     from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
 

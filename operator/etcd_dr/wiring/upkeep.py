@@ -1,4 +1,4 @@
-"""What members are defragmented with: etcd's own API, or the machine API where Talos runs them."""
+"""Builds the dependencies for defragmenting members through the etcd API or the Talos machine API."""
 
 from __future__ import annotations
 
@@ -32,20 +32,23 @@ _NODES_SECONDS = 30.0
 
 
 def upkeep_ports(
-    target: Target, context: Context, archive: Archive | None, stored: SnapshotFacts | None
+    target: Target, context: Context, archive: Archive | None, snapshot_facts: SnapshotFacts | None
 ) -> UpkeepPorts:
-    """Return the ports of one run. `stored` tells which cluster is expected, and of a downgrade on etcd 3.5. Raises ConfigError."""
+    """Return the dependencies of a maintenance run. Raises ConfigError if no members are configured.
+
+    `snapshot_facts` identifies the expected cluster, and reveals a downgrade in progress on etcd 3.5.
+    """
     thresholds = Thresholds().with_overrides(target.health.thresholds)
 
-    def look() -> ClusterRound:
+    def observe() -> ClusterRound:
         observation = cluster_observer(target, context).observe(looks_at_peers=False)
-        return ClusterRound(observation, thresholds=thresholds, snapshots=stored, platform=target.runs_on)
+        return ClusterRound(observation, thresholds=thresholds, snapshots=snapshot_facts, platform=target.runs_on)
 
     return UpkeepPorts(
         context=context,
         pause=CancellablePause(context.cancellation),
         archive=archive,
-        look=look,
+        look=observe,
         connector=connect_members(target, context),
         administer=partial(_administer, target, context),
         node_limits=partial(_node_limits, target, context),
@@ -60,8 +63,8 @@ def _administer(target: Target, context: Context, endpoint: str, member_id: int)
     return admin
 
 
-def _node_limits(target: Target, context: Context, seen: ClusterRound, member: PlannedMember) -> NodeLimits:
-    nodes = _inspect_nodes(target, context, seen, member)
+def _node_limits(target: Target, context: Context, cluster: ClusterRound, member: PlannedMember) -> NodeLimits:
+    nodes = _inspect_nodes(target, context, cluster, member)
     free_bytes = next((node.disk.free_bytes for node in nodes if node.disk is not None), None)
     pods = target.control_plane.in_pods if target.control_plane is not None else None
     if pods is not None:
@@ -70,7 +73,7 @@ def _node_limits(target: Target, context: Context, seen: ClusterRound, member: P
 
 
 def _pod_liveness_seconds(section: PodsSection, context: Context, member: PlannedMember) -> int | None:
-    """Read the probe from the Kubernetes API, which works without the permission to inspect a volume."""
+    """Read the liveness probe from the Kubernetes API, which works without the permission to inspect a volume."""
     from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
 
     try:
@@ -82,23 +85,28 @@ def _pod_liveness_seconds(section: PodsSection, context: Context, member: Planne
     return member_liveness_seconds(report, member.member)
 
 
-def _inspect_nodes(target: Target, context: Context, seen: ClusterRound, member: PlannedMember) -> list[NodeReport]:
-    """Nodes that cannot be read are no error: a pod often has the configuration and not the keys."""
+def _inspect_nodes(target: Target, context: Context, cluster: ClusterRound, member: PlannedMember) -> list[NodeReport]:
+    """Inspect the member's node, or log a warning and return an empty list if that fails.
+
+    A failure is not an error, because a pod often has the node configuration but not the keys.
+    """
     nodes: list[NodeReport] = []
     try:
         if target.talos is not None:
             talos = look_at_talos(
                 target, context, nodes=[member.endpoint], deadline=_NODES_SECONDS, stored=None, with_health=False
             )
-            nodes = [NodeReport.of_talos(each) for each in talos.nodes]
+            nodes = [NodeReport.of_talos(node) for node in talos.nodes]
         elif target.control_plane is not None:
-            look = partial(look_at_hosts, target.replace(etcd=None), context, deadline=_NODES_SECONDS, stored=None)
+            inspect = partial(look_at_hosts, target.replace(etcd=None), context, deadline=_NODES_SECONDS, stored=None)
             try:
-                hosts = look(nodes=[member.member])
-            except UsageError:  # its node has another name
-                hosts = look(nodes=())
-            hosts = replace(hosts, members=tuple(row.member for row in seen.view.listed))
-            nodes = [each for each in hosts.nodes if (its := hosts.member_of(each)) and its.id == member.member_id]
+                hosts = inspect(nodes=[member.member])
+            except UsageError:  # the node's name differs from the member's name
+                hosts = inspect(nodes=())
+            hosts = replace(hosts, members=tuple(row.member for row in cluster.view.listed))
+            nodes = [
+                node for node in hosts.nodes if (hosted := hosts.member_of(node)) and hosted.id == member.member_id
+            ]
     except Cancelled:
         raise
     except EtcdDrError as error:

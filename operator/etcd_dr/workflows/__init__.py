@@ -1,7 +1,7 @@
-"""What etcd-dr does, one verb per module: each takes ports and values, and returns values.
+"""The operations of etcd-dr, one per module. Each takes its dependencies as arguments and returns values.
 
-Workflows decide first and act later, never read a clock or the environment, never print, and never catch bare
-`Exception`. They know ports, domain, the sections of the configuration and the database reader, and no adapter.
+Workflows decide first and act afterward. They do not print, read the system clock or the environment, or catch bare
+`Exception`. They can import the ports, the domain, the configuration and the database reader, but not the adapters.
 """
 
 from __future__ import annotations

@@ -1,17 +1,17 @@
-"""Build the database of any moment: a snapshot, and every change behind it up to there, as an ordinary snapshot file.
+"""Builds an ordinary snapshot file for a restore point from a base snapshot and the change log.
 
-1. Fetch the snapshot, and compare it with its manifest. Meanwhile the changes are read (`behind`).
-2. Put the changes behind the database as etcd stores them. What a cluster that is compacted would have dropped by then is left out
-   where that is much, so that the file fits into etcd's quota as the cluster did.
-3. Let the leases be those that are in use.
-4. Examine what came out, and compare it with every hash that is known of this history.
-5. Append the SHA-256 that etcd's own tools ask for.
+1. Download the snapshot and check it against its manifest. Read the changes concurrently.
+2. Append the changes in etcd's storage format. If compaction would have removed many of them, omit those changes so
+   that the file fits in etcd's quota.
+3. Update the lease bucket to contain the leases that are in use.
+4. Check the resulting database, and compare it with every known hash of the same history.
+5. Append the SHA-256 checksum that etcd's tools require.
 
-No etcd runs for it, and nothing is replayed: each record has the revisions, the version and the lease that it had in the cluster.
+The changes are not replayed through etcd, so each record keeps its original revisions, version and lease.
 
-With a key at hand this proves the log, too: a snapshot and the changes behind it must give exactly the next snapshot, by its HashKV. So
-each segment opens, nothing is missing, and what is built from them is what the members had. The operator, which has no key, compares
-records instead (`compare`).
+This also verifies the change log, because a snapshot plus the following changes must reproduce the HashKV of the next
+snapshot. That check requires a private key. The operator has none, so it compares records instead
+(`workflows/changes/compare.py`).
 """
 
 from __future__ import annotations
@@ -66,9 +66,9 @@ if TYPE_CHECKING:
 
 _HASHED_AT_ONCE = 8 << 20
 _SOON = 60
-"""Seconds that a lease is granted which was gone when the recorder asked: what it held lived for a moment."""
+"""The TTL for a lease that had already expired when the recorder queried it. Its keys were short-lived."""
 _UNKNOWN = 3600
-"""The same for a lease that nothing is known of. Without one its keys would live for ever."""
+"""The TTL for a lease that was never recorded. Without a lease, its keys would never expire."""
 
 
 class ApplyChangesDependencies(Protocol):
@@ -93,10 +93,11 @@ class RestorePointDependencies(ApplyChangesDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class KeptHistory:
-    """Which superseded changes a built file keeps, as the cluster did.
+    """Controls how much superseded history is kept in the database of a restore point.
 
-    Kubernetes' API server compacts every five minutes, up to where it was five minutes before. Below `least_bytes` of older changes all
-    are kept: the file is hardly larger for them, and has the whole history. A cluster that was never compacted keeps everything.
+    The default imitates the Kubernetes API server, which compacts every five minutes up to the revision from five
+    minutes earlier. The full history is kept if the older changes total less than `min_compacted_bytes`, or if the
+    cluster was never compacted.
     """
 
     duration: timedelta = timedelta(minutes=10)
@@ -106,15 +107,16 @@ class KeptHistory:
 AS_KEPT = KeptHistory()
 WHOLE_HISTORY = KeptHistory(least_bytes=1 << 62)
 _COMPRESSED = 8
-"""So many times smaller segments are than what they add, or more: room is looked for beforehand."""
+"""The minimum expected compression ratio of change log segments, used to estimate the required disk space."""
 
 
 @dataclass(frozen=True, slots=True)
 class BuiltMoment:
-    """A plain snapshot file. `revision` is its last one, which came at `at`; `changes` were put behind the snapshot.
+    """An unencrypted snapshot file that was built for a restore point.
 
-    `changes_digest` is the SHA-256 over place and record of each of them, in order, where it was asked for: the same however segments
-    have grown together.
+    `revision` is the file's last revision, which was written at the time `at`. `changes` is the number of changes
+    applied to the base snapshot. `changes_digest`, if requested, is the SHA-256 of each change's revision key and
+    record in order, so merging segments does not affect it.
     """
 
     path: Path
@@ -126,9 +128,11 @@ class BuiltMoment:
     changes_digest: Digest | None = None
 
 
-def room_for(moment: Moment) -> int:
-    """Return about how large the database of a moment will be, in bytes."""
-    return moment.snapshot.summary.database_bytes + _COMPRESSED * sum(each.size_bytes for each in moment.segments)
+def room_for(restore_point: Moment) -> int:
+    """Estimate the size of a restore point's database."""
+    return restore_point.snapshot.summary.database_bytes + _COMPRESSED * sum(
+        segment.size_bytes for segment in restore_point.segments
+    )
 
 
 def fetch_moment(
@@ -143,43 +147,42 @@ def fetch_moment(
     history: KeptHistory = AS_KEPT,
     with_digest: bool = False,
 ) -> BuiltMoment:
-    """Write the database of a moment to `destination` (mode 0600), as `etcdutl snapshot restore` takes it, and return it.
+    """Write the database of a restore point to `destination` (mode 0600), ready for `etcdutl snapshot restore`.
 
-    `known` are snapshots of the cluster, whose hashes are compared where the file can answer for them. Raises as `fetch_snapshot` and
-    `ChangesBehind`; then nothing is left there.
+    The result is checked against the hashes of the `known` snapshots whose revisions it contains. Errors from
+    `fetch_snapshot` and `ChangesBehind` propagate, and leave no partial file.
     """
     manifest = moment.snapshot.manifest
     context = archive.context
     with (
         whole_file(files, destination, overwrite=overwrite, expected_bytes=room_for(moment)) as part,
-        _reading(ChangesBehind(moment, archive, decoder), part.path.parent, with_digest=with_digest) as gathered,
+        _reading(ChangesBehind(moment, archive, decoder), part.path.parent, with_digest=with_digest) as pending,
     ):
         is_examined = bool(moment.segments)
         read_plain(archive, manifest, part.write, decoder=decoder, what="fetching", is_examined=is_examined)
-        built = _put_behind(
-            moment, part.path, gathered, context, known=known, history=history, written=part.flush_ahead
-        )
+        built = _put_behind(moment, part.path, pending, context, known=known, history=history, written=part.flush_ahead)
     return replace(built, path=destination)
 
 
 def put_behind(
-    moment: Moment,
+    restore_point: Moment,
     plain: Path,
     *,
     ports: ApplyChangesDependencies,
     known: Sequence[Snapshot] = (),
     history: KeptHistory = AS_KEPT,
 ) -> BuiltMoment:
-    """Put the changes of a moment behind the plain snapshot that it begins with, in place. Raises as `fetch_moment`."""
-    with _reading(ChangesBehind(moment, ports.archive, ports.decoder), plain.parent) as gathered:
-        return _put_behind(moment, plain, gathered, ports.context, known=known, history=history)
+    """Apply a restore point's changes in place to `plain`, an unencrypted copy of its base snapshot."""
+    with _reading(ChangesBehind(restore_point, ports.archive, ports.decoder), plain.parent) as pending:
+        return _put_behind(restore_point, plain, pending, ports.context, known=known, history=history)
 
 
 @dataclass(frozen=True, slots=True)
 class _Gathered:
-    """The changes, on their way into `records`; `done` raises what ended the reading.
+    """Changes that a background thread is reading into `records`.
 
-    `let_go` frees their files in the background: that takes a file system half a second for each million.
+    `done` raises any error from that thread. `release_files` deletes the temporary files in the background, which takes
+    about half a second per million changes.
     """
 
     changes: ChangesBehind
@@ -191,7 +194,6 @@ class _Gathered:
 
 @contextmanager
 def _reading(changes: ChangesBehind, directory: Path, *, with_digest: bool = False) -> Iterator[_Gathered]:
-    """Read the changes in a thread beside the caller."""
     times: list[tuple[int, datetime]] = []
 
     def gather() -> None:
@@ -207,45 +209,48 @@ def _reading(changes: ChangesBehind, directory: Path, *, with_digest: bool = Fal
             finally:
                 changes.give_up()
     except OSError as error:
-        what = f"cannot write the changes to disk: {error.strerror or error}"
+        message = f"cannot write the changes to disk: {error.strerror or error}"
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
             next_step = "Free disk space, or choose another location for the file."
-            raise LocalStorageFull(what, subject=str(directory), next_step=next_step) from error
+            raise LocalStorageFull(message, subject=str(directory), next_step=next_step) from error
         raise FileUnreadable(
-            what,
+            message,
             subject=str(directory),
             next_step=hint("Check the kernel log for disk errors:", ShellCommand("dmesg | tail")),
         ) from error
 
 
 def _put_behind(
-    moment: Moment,
+    restore_point: Moment,
     plain: Path,
-    gathered: _Gathered,
+    pending: _Gathered,
     context: Context,
     *,
     known: Sequence[Snapshot],
     history: KeptHistory,
     written: Callable[[], object] = lambda: None,
 ) -> BuiltMoment:
-    """`written` is called when only the trailer is missing."""
-    changes = gathered.changes
-    records = gathered.records
+    """Apply the changes, verify the result and append the checksum.
+
+    `on_written` is called when everything except the checksum has been written.
+    """
+    changes = pending.changes
+    records = pending.records
     stop = context.raise_if_cancelled
     with context.phase("applying changes"):
-        gathered.done.result()
+        pending.done.result()
         cut_behind_pages(plain)
         is_laid_out = threading.Event()
         is_written = threading.Event()
         with _hashing(plain, is_laid_out, is_written, stop) as hashed:
             if len(records):
-                _extend(plain, gathered, history, laid_out=is_laid_out.set, stop=stop)
-                gathered.let_go()
+                _extend(plain, pending, history, laid_out=is_laid_out.set, stop=stop)
+                pending.let_go()
             is_laid_out.set()
             is_written.set()
             written()
-            if moment.segments:
-                _prove(plain, moment, changes.revision, known, stop)
+            if restore_point.segments:
+                _prove(plain, restore_point, changes.revision, known, stop)
             sha256 = hashed.result()
         with plain.open("ab") as file:
             file.write(trailer := sha256.digest())
@@ -258,73 +263,76 @@ def _put_behind(
 
 def _extend(
     plain: Path,
-    gathered: _Gathered,
+    pending: _Gathered,
     history: KeptHistory,
     *,
     laid_out: Callable[[], object],
     stop: Callable[[], object],
 ) -> None:
-    """Decide which small buckets change and what is left out, and write."""
-    records = gathered.records
+    """Append the new records to the database, and update its lease and compaction metadata."""
+    records = pending.records
     with opened(plain) as source:
         old = OldRecords(source, records.hasher, stop=stop)
-        dropped = _left_out(old, records.rows, gathered, history)
-        buckets = {b"lease": _leases(old, records.rows, gathered.changes.leases)}
+        dropped = _left_out(old, records.rows, pending, history)
+        buckets = {b"lease": _leases(old, records.rows, pending.changes.leases)}
         if dropped is not None:
             buckets[b"meta"] = old.bucket(b"meta") | {b"scheduledCompactRev": place_of(dropped.compact_revision)}
         extend_database(plain, records, buckets=buckets, left_out=dropped, laid_out=laid_out, stop=stop)
 
 
-def _left_out(old: OldRecords, new: Rows, gathered: _Gathered, history: KeptHistory) -> LeftOut | None:
-    """Return what the cluster itself would not have had any more."""
+def _left_out(old: OldRecords, new: Rows, pending: _Gathered, history: KeptHistory) -> LeftOut | None:
+    """Return the records that the cluster would have compacted by the restore point, or None to keep them all."""
     finished = int.from_bytes(old.bucket(b"meta").get(b"finishedCompactRev", b"")[:8])
-    kept_since = gathered.changes.at - history.duration
-    before = next((index for index, at in gathered.times if at > kept_since), 0)
-    if not finished or not before or int(new.end[before - 1]) < history.least_bytes:
+    kept_since = pending.changes.at - history.duration
+    old_change_count = next((index for index, at in pending.times if at > kept_since), 0)
+    if not finished or not old_change_count or int(new.end[old_change_count - 1]) < history.least_bytes:
         return None
-    return left_out(old, new, up_to=int(new.main[before - 1]), finished=finished)
+    return left_out(old, new, up_to=int(new.main[old_change_count - 1]), finished=finished)
 
 
 def _leases(old: OldRecords, new: Rows, granted: Mapping[int, int]) -> dict[bytes, bytes]:
-    """Return the bucket `lease` with those that are in use (leasepb.Lease: id, granted seconds)."""
-    before = old.bucket(b"lease")
-    names = {signed(int.from_bytes(name)) for name in before}
+    """Return the contents of the `lease` bucket: a leasepb.Lease (ID and TTL) for each lease in use."""
+    stored_leases = old.bucket(b"lease")
+    stored_ids = {signed(int.from_bytes(name)) for name in stored_leases}
     rows = {}
-    for lease in leases_in_use(old, new, known=names | granted.keys()):
+    for lease in leases_in_use(old, new, known=stored_ids | granted.keys()):
         name = (lease & 0xFFFF_FFFF_FFFF_FFFF).to_bytes(8)
         seconds = granted.get(lease, _UNKNOWN) or _SOON
-        rows[name] = before.get(name) or encoded_field(1, lease) + encoded_field(2, seconds)
+        rows[name] = stored_leases.get(name) or encoded_field(1, lease) + encoded_field(2, seconds)
     return rows
 
 
-def _prove(plain: Path, moment: Moment, revision: int, known: Sequence[Snapshot], stop: Callable[[], object]) -> None:
-    """Raise SnapshotDamaged unless the file is whole and of this history."""
-    known_up_to = revision_of(moment.snapshot)  # its records were checked when it was proven
-    found = boltdb.examine(
+def _prove(
+    plain: Path, restore_point: Moment, revision: int, known: Sequence[Snapshot], stop: Callable[[], object]
+) -> None:
+    """Raise SnapshotDamaged unless the database is intact and matches the known snapshots of the same history."""
+    known_up_to = revision_of(restore_point.snapshot)  # these records were checked when the snapshot was verified
+    # Use one worker, because another thread is computing the checksum.
+    examination = boltdb.examine(
         plain, live_keys=False, status_hash=False, values_behind=known_up_to, workers=1, stop=stop
-    )  # the other processor hashes
-    wrong = next((f"{finding.where}: {finding.detail}" for finding in found.findings if finding.is_error), "")
-    if found.status is not None and found.status.current_revision != revision:
-        wrong = wrong or f"the database ends at revision {found.status.current_revision}, expected {revision}"
+    )
+    problem = next((f"{finding.where}: {finding.detail}" for finding in examination.findings if finding.is_error), "")
+    if examination.status is not None and examination.status.current_revision != revision:
+        problem = problem or f"the database ends at revision {examination.status.current_revision}, expected {revision}"
     for snapshot in known:
         expected = snapshot.manifest.database.hash_kv
-        if wrong or snapshot.is_damaged or expected is None or not known_up_to < expected.revision <= revision:
+        if problem or snapshot.is_damaged or expected is None or not known_up_to < expected.revision <= revision:
             continue
-        if not is_one_history(moment.snapshot, snapshot):
+        if not is_one_history(restore_point.snapshot, snapshot):
             continue
-        with suppress(RevisionUnavailable):  # more is left out than that snapshot's compaction had dropped
+        with suppress(RevisionUnavailable):  # this file may be compacted further than that snapshot
             hashed = boltdb.hash_kv(
                 plain, revision=expected.revision, compact_revision=expected.compact_revision, stop=stop
             )
             if hashed.hash != expected.hash:
-                wrong = (
+                problem = (
                     f"HashKV at revision {expected.revision} is {hashed.hash}, but snapshot {snapshot.id} has "
                     f"{expected.hash}"
                 )
-    if wrong or found.status is None:
+    if problem or examination.status is None:
         raise SnapshotDamaged(
-            f"the database built from the snapshot and the change log failed verification: {wrong}",
-            subject=f"snapshot {moment.snapshot.id}",
+            f"the database built from the snapshot and the change log failed verification: {problem}",
+            subject=f"snapshot {restore_point.snapshot.id}",
             next_step=hint(
                 "Use a snapshot instead of a point in time. List the snapshots:", ShellCommand("etcd-dr snapshot list")
             ),
@@ -335,28 +343,31 @@ def _prove(plain: Path, moment: Moment, revision: int, known: Sequence[Snapshot]
 def _hashing(
     path: Path, is_laid_out: threading.Event, is_written: threading.Event, stop: Callable[[], object]
 ) -> Iterator[Future[Hash]]:
-    """Hash a file in a thread beside the caller: what is there now once its pages are laid out, the rest once that is written."""
+    """Compute a file's SHA-256 in a background thread while the file is being extended.
+
+    The existing bytes are hashed after `is_laid_out` is set, and the appended bytes after `is_written` is set.
+    """
     old_bytes = path.stat().st_size
-    given_up = list[bool]()
+    is_aborted = threading.Event()
 
     def run() -> Hash:
         sha256 = hashlib.sha256()
-        begin = 0
+        start = 0
         for is_ready in (is_laid_out, is_written):
             is_ready.wait()
             end = old_bytes if is_ready is is_laid_out else path.stat().st_size
             with opened(path) as source:
-                for at in range(begin, 0 if given_up else end, _HASHED_AT_ONCE):
+                for offset in range(start, 0 if is_aborted.is_set() else end, _HASHED_AT_ONCE):
                     stop()
-                    sha256.update(source.view[at : min(at + _HASHED_AT_ONCE, end)])
-            begin = end
+                    sha256.update(source.view[offset : min(offset + _HASHED_AT_ONCE, end)])
+            start = end
         return sha256
 
     with ThreadPoolExecutor(1, "trailer") as thread:
         try:
             yield thread.submit(run)
         except BaseException:
-            given_up.append(True)
+            is_aborted.set()
             raise
         finally:
             is_laid_out.set()
@@ -365,15 +376,22 @@ def _hashing(
 
 @contextmanager
 def open_moment(
-    moment: Moment, *, ports: RestorePointDependencies, known: Sequence[Snapshot] = (), history: KeptHistory = AS_KEPT
+    restore_point: Moment,
+    *,
+    ports: RestorePointDependencies,
+    known: Sequence[Snapshot] = (),
+    history: KeptHistory = AS_KEPT,
 ) -> Iterator[BuiltMoment]:
-    """Lend the plain database of a moment. `known` and `history` as with `fetch_moment`; raises likewise."""
-    snapshot = moment.snapshot
-    manifest = moment.snapshot.manifest
-    with ports.scratch.create(expected_bytes=room_for(moment)) as plain:
+    """Yield a temporary, unencrypted database for a restore point.
+
+    See `fetch_restore_point` for the arguments and errors.
+    """
+    snapshot = restore_point.snapshot
+    manifest = restore_point.snapshot.manifest
+    with ports.scratch.create(expected_bytes=room_for(restore_point)) as plain:
         read_plain(ports.archive, manifest, plain.append, decoder=ports.decoder, what=f"reading {snapshot.id}")
-        if moment.segments:
-            yield put_behind(moment, plain.path, ports=ports, known=known, history=history)
+        if restore_point.segments:
+            yield put_behind(restore_point, plain.path, ports=ports, known=known, history=history)
         else:
             size_bytes = manifest.database.size_bytes
             digest = manifest.plain_digest
@@ -382,7 +400,10 @@ def open_moment(
 
 @dataclass(frozen=True, slots=True)
 class ProvenChanges:
-    """What came of it. `behind` is the snapshot that the `changes` were put behind. A failure says nothing against either snapshot."""
+    """The result of checking that the change log reproduces a snapshot from an earlier base snapshot.
+
+    A failure indicates a problem in the change log, not in either snapshot.
+    """
 
     result: ProofResult
     detail: str
@@ -391,36 +412,39 @@ class ProvenChanges:
 
 
 def changes_before(snapshot: Snapshot, catalogue: Catalogue, log: ChangeLog) -> Moment | None:
-    """Return how the state of a snapshot is built from the one before it; None where the log does not lead there."""
+    """Return a restore point that rebuilds `snapshot` from an earlier one, or None if the change log cannot do so."""
     known = catalogue.snapshots
-    older = [each for each in known if each.order < snapshot.order and revision_of(each) < revision_of(snapshot)]
+    older = [other for other in known if other.order < snapshot.order and revision_of(other) < revision_of(snapshot)]
     if snapshot.manifest.database.hash_kv is None or not older:
         return None
-    moment = log.believing(known).at_revision(revision_of(snapshot), older)
-    return moment if moment is not None and is_one_history(moment.snapshot, snapshot) else None
+    restore_point = log.believing(known).at_revision(revision_of(snapshot), older)
+    return restore_point if restore_point is not None and is_one_history(restore_point.snapshot, snapshot) else None
 
 
-def prove_changes(snapshot: Snapshot, before: Moment, *, ports: RestorePointDependencies) -> ProvenChanges:
-    """Build a snapshot from `changes_before`, and compare. Raises LocalStorageFull, Cancelled, ConfigError."""
-    behind = str(before.snapshot.id)
+def prove_changes(snapshot: Snapshot, restore_point: Moment, *, ports: RestorePointDependencies) -> ProvenChanges:
+    """Build the restore point returned by `restore_point_for`, and compare its HashKV with the snapshot's.
+
+    Raises LocalStorageFull, ConfigError or Cancelled. Other failures are reported in the result.
+    """
+    base_id = str(restore_point.snapshot.id)
     expected = snapshot.manifest.database.hash_kv
     if expected is None:
         raise AssertionError("changes_before requires a snapshot with a HashKV")
     stop = ports.context.raise_if_cancelled
     try:
-        with open_moment(before, ports=ports, history=WHOLE_HISTORY) as built:
-            found = boltdb.hash_kv(
+        with open_moment(restore_point, ports=ports, history=WHOLE_HISTORY) as built:
+            actual = boltdb.hash_kv(
                 built.path, revision=expected.revision, compact_revision=expected.compact_revision, stop=stop
             )
     except (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid) as error:
-        return ProvenChanges(ProofResult.FAILED, str(error), behind)
+        return ProvenChanges(ProofResult.FAILED, str(error), base_id)
     except (RevisionUnavailable, IdentityMissing, DecryptionFailed, UnsupportedFormat, StoreError) as error:
-        return ProvenChanges(ProofResult.INCONCLUSIVE, str(error), behind)
-    made = f"applying {count(built.changes, 'change')} to snapshot {behind}"
-    if found.hash != expected.hash:
+        return ProvenChanges(ProofResult.INCONCLUSIVE, str(error), base_id)
+    action = f"applying {count(built.changes, 'change')} to snapshot {base_id}"
+    if actual.hash != expected.hash:
         detail = (
-            f"{made} produces HashKV {found.hash} at revision {expected.revision}, but this snapshot has "
+            f"{action} produces HashKV {actual.hash} at revision {expected.revision}, but this snapshot has "
             f"{expected.hash}"
         )
-        return ProvenChanges(ProofResult.FAILED, detail, behind, built.changes)
-    return ProvenChanges(ProofResult.PASSED, f"{made} reproduces the HashKV of this snapshot", behind, built.changes)
+        return ProvenChanges(ProofResult.FAILED, detail, base_id, built.changes)
+    return ProvenChanges(ProofResult.PASSED, f"{action} reproduces the HashKV of this snapshot", base_id, built.changes)

@@ -1,14 +1,14 @@
-"""What the log of changes has of objects: every version with its time, and the moment in which something was deleted.
+"""Searches the change log for versions and deletions of Kubernetes objects.
 
-- To list versions nothing is built: segments are read one after the other, the newest first, and a key is looked for in
-  them. Where the name does not occur in one at all, it is not even taken apart.
-- An undo needs the state from right before a deletion, and what went along with it. So the database of the moment right
-  behind it is built, which knows all that came before as a member does; of that only the last minutes count, also as
-  with a member: whoever undoes a deletion does not mean another one an hour earlier.
-- The log alone does not tell what is there now. A recovery brings objects back without an event for any of them, and
-  nothing is recorded in a gap: so a member is asked, or else the newest snapshot (`LivingKeys`), and what is there
-  again is no deletion any more.
-- What comes and goes by itself (pods, Jobs, leases) is no deletion that somebody looks for, unless it is named.
+- Listing versions does not build a database. Segments are searched newest first, and a segment that does not contain
+  the object's name is not parsed.
+- An undo needs the state just before a deletion, and the other objects that were deleted with it. It builds the
+  database at the deletion's revision and uses only the last minutes of its history, which excludes unrelated earlier
+  deletions.
+- The log cannot show which objects exist now, because it can have gaps and a recovery restores objects without events.
+  The current keys come from a member or the newest snapshot (`ExistingKeys`). An object that exists again does not
+  count as deleted.
+- Deletions of short-lived objects (pods, Jobs and leases) are ignored unless the user specifies them by name.
 """
 
 from __future__ import annotations
@@ -54,16 +54,19 @@ from etcd_dr.workflows.objects.places import (
 )
 
 _ROUNDED = timedelta(seconds=1)
-"""Names of segments have whole seconds."""
+"""The precision of the timestamps in segment names."""
 _SECONDS = 10.0
-"""A member that does not answer by then must not hold up what the store can tell."""
+"""A short timeout, so that an unresponsive member does not delay the results from the store."""
 _BYTES_AT_ONCE = 256 << 10
-"""How much of the log is fetched ahead, as it is stored: small segments wait for the store, large ones for us."""
+"""The number of stored bytes to prefetch.
+
+Prefetching hides the store's latency, which matters only for small segments.
+"""
 _MOST_DELETIONS = 3
 _MOST_COMPARED = 3
-"""So many gaps are looked into: two snapshots are read for each."""
+"""The maximum number of gaps to search for deletions. Each gap requires reading two snapshots."""
 _MINUTES = timedelta(minutes=10)
-"""What a member remembers at most, where the API server compacts it."""
+"""The longest history that a member keeps if the Kubernetes API server compacts it."""
 
 
 class LoggedObjectsDependencies(RestorePointDependencies, StoredSnapshotDependencies, Protocol):
@@ -72,10 +75,10 @@ class LoggedObjectsDependencies(RestorePointDependencies, StoredSnapshotDependen
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """A time in which nothing was recorded. `revision` is the last one that the log has before it.
+    """An interval in which no changes were recorded.
 
-    `around` are the newest snapshot of what was recorded until then, and the oldest of what was recorded from then on; None: they are
-    not there any more, or not worth reading.
+    `revision` is the last recorded revision before the gap. `adjacent_snapshots` contains the last snapshot before the
+    gap and the first snapshot after it, or is None if they are unavailable or should not be read.
     """
 
     since: datetime
@@ -87,7 +90,7 @@ class Gap:
 def _find_gaps(spans: Sequence[Span], snapshots: Sequence[Snapshot]) -> Iterator[Gap]:
     """Yield the gaps between spans, oldest first."""
     last: Span | None = None
-    for span in sorted(spans, key=lambda each: each.since):
+    for span in sorted(spans, key=lambda span: span.since):
         if last is not None and span.since > last.until + _ROUNDED:
             before = last.bases(snapshots)
             after = span.bases(snapshots)
@@ -97,14 +100,17 @@ def _find_gaps(spans: Sequence[Span], snapshots: Sequence[Snapshot]) -> Iterator
 
 @dataclass(frozen=True, slots=True)
 class LivingKeys:
-    """The keys that are there, by the hashes that Python gives them (`boltdb.peek`), as of a revision and a time."""
+    """The keys that existed at a given revision and time, stored as their Python `hash()` values."""
 
     keys: frozenset[int] = frozenset()
     revision: int = 0
     at: datetime | None = None
 
     def has_again(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
-        """Whether a key is there that was deleted at a revision and a time; False where this state is older than that."""
+        """Return whether a key that was deleted at the given revision and time exists again.
+
+        The result is False if this set of keys predates the deletion.
+        """
         is_newer = revision <= self.revision and (at is None or self.at is None or at <= self.at)
         return is_newer and hash(key) in self.keys
 
@@ -116,17 +122,18 @@ def _read_living(
     ports: LoggedObjectsDependencies,
     tell: Callable[[str], object],
 ) -> LivingKeys:
-    """Return the keys of the newest state at hand; none where there is no such state. `snapshots` are oldest first.
+    """Return the current keys from a member, or else from the newest readable snapshot.
 
-    `tell` is given why a member or a snapshot could not be read. Raises as `open_stored` where that says more than of one snapshot.
+    `snapshots` must be ordered oldest first. An unreadable member or snapshot is reported to `warn`, and the result is
+    empty if none can be read. Errors that are not specific to one snapshot propagate.
     """
     if members is not None:
-        with ExitStack() as opened:
+        with ExitStack() as stack:
             try:
-                minutes = live_minutes(members, opened, clock=ports.context.clock, tell=tell, deadline=_SECONDS)
-                if minutes is not None:
-                    # A member is newer than all that is recorded, whatever revisions a recovery gave it.
-                    return LivingKeys(frozenset(map(hash, minutes.history.keys())), HIGHEST_REVISION)
+                window = live_minutes(members, stack, clock=ports.context.clock, tell=tell, deadline=_SECONDS)
+                if window is not None:
+                    # A member is always newer than the log, even if a recovery has changed its revisions.
+                    return LivingKeys(frozenset(map(hash, window.history.keys())), HIGHEST_REVISION)
             except EtcdError as error:
                 tell(str(error))
     for snapshot in reversed(snapshots):
@@ -141,20 +148,19 @@ def _read_living(
 
 
 def read_keys(snapshot: Snapshot, *, ports: StoredSnapshotDependencies) -> frozenset[int]:
-    """Return the hashes of the keys that a snapshot has. Raises as `open_stored`."""
     with open_stored(snapshot, ports=ports) as database:
         return frozenset(map(hash, database.versions.keys()))
 
 
 @dataclass(frozen=True, slots=True)
 class LoggedDatabase(OpenDatabase):
-    """The database of a moment."""
+    """A database that was built from a snapshot and the change log."""
 
     versions: FileVersions
 
 
 class _Latest(NamedTuple):
-    """What the last change of a key made of it. `is_going`: it is there, and its deletion has begun."""
+    """The state of a key after its latest change. A terminating object still exists, but its deletion has started."""
 
     revision: int
     is_there: bool
@@ -163,14 +169,15 @@ class _Latest(NamedTuple):
 
 
 _PASSED_OVER = _Latest(0, is_there=False)
-"""Of a key that is not meant: one for all of them, since a week has hundreds of thousands."""
+"""A placeholder for irrelevant keys. They share one instance, because a week of changes has hundreds of thousands."""
 
 
 @dataclass(frozen=True)
 class LoggedObjects:
-    """The log of one cluster, with the snapshots that it can be built on. All methods raise as `read_segment`.
+    """Searches a cluster's change log and its base snapshots for Kubernetes objects.
 
-    `members` say what is there now; without them the newest snapshot does. `tell` is given why one could not be read.
+    The current keys are read from `members`, or else from the newest snapshot. Unreadable sources are reported to
+    `warn`. Any method can raise the errors of `read_segment`.
     """
 
     log: ChangeLog
@@ -179,7 +186,7 @@ class LoggedObjects:
     members: HistoryConnector | None = None
     tell: Callable[[str], object] = lambda _: None
     _latest: dict[bytes, _Latest] = field(default_factory=dict, repr=False, compare=False)
-    """What became of each key that has changed since the last deletion that was looked for."""
+    """The latest state of each key that the most recent search for deletions encountered."""
 
     @cached_property
     def _bases(self) -> tuple[Snapshot, ...]:
@@ -190,66 +197,72 @@ class LoggedObjects:
         return self.log.believing(self._bases).spans
 
     def spares(self, snapshot: Snapshot) -> bool:
-        """Whether every version that a snapshot has is also in the log, or in the snapshot that the log begins behind."""
+        """Return whether the log and its first base snapshot already contain every version in `snapshot`."""
         return any(snapshot in span.bases(self._bases)[1:] for span in self._spans)
 
     def gaps(self, since: datetime) -> list[Gap]:
-        """Return the gaps of the log that ended since then, the newest first."""
-        found = [each for each in _find_gaps(self._spans, self._bases) if each.until > since][::-1]
-        return [*found[:_MOST_COMPARED], *(replace(each, around=None) for each in found[_MOST_COMPARED:])]
+        """Return the gaps in the log that ended after `since`, newest first."""
+        gaps = [gap for gap in _find_gaps(self._spans, self._bases) if gap.until > since][::-1]
+        return [*gaps[:_MOST_COMPARED], *(replace(gap, around=None) for gap in gaps[_MOST_COMPARED:])]
 
     def versions(self, wanted: Wanted, objects: ObjectHistory) -> Iterator[VersionOf]:
-        """Yield every version that was written of the objects that are meant, the newest first, with its time.
+        """Yield every recorded version of the selected objects, newest first.
 
-        `objects` tells which cluster is meant, and opens what is encrypted.
+        `objects` selects the Kubernetes cluster and decrypts encrypted values.
         """
         for change in self._changes(wanted):
             version = _version(change)
-            if (place := objects.place_of(version.key)) is None:
+            if (location := objects.place_of(version.key)) is None:
                 continue
             if version.value is None:
-                if wanted.may_be_at(place):
+                if wanted.may_be_at(location):
                     yield VersionOf(version.revision, None, change.at)
-            elif (found := objects.read(version)) is not None and wanted.has(found):
-                yield VersionOf(version.revision, found, change.at, version.version)
+            elif (stored_object := objects.read(version)) is not None and wanted.has(stored_object):
+                yield VersionOf(version.revision, stored_object, change.at, version.version)
 
     def at_revision(self, revision: int) -> Iterator[Minutes]:
-        """Lend the database of a revision, where the log has it. Raises RevisionAmbiguous."""
+        """Yield the history up to `revision`, or nothing if the log does not contain that revision.
+
+        Raises RevisionAmbiguous if the revision occurs in more than one history.
+        """
         need_history(self.catalogue, self.log, AtRevision(revision))
-        if (moment := self.log.at_revision(revision, self._bases)) is not None:
-            with open_logged(moment, ports=self.ports) as database:
+        if (restore_point := self.log.at_revision(revision, self._bases)) is not None:
+            with open_logged(restore_point, ports=self.ports) as database:
                 yield Minutes.of(database)
 
     def deletions(self, wanted: Wanted) -> Iterator[Minutes]:
-        """Lend the last minutes before something that is meant was deleted, the last deletion first."""
+        """Yield the history leading up to each recent deletion of a selected object, newest deletion first."""
         before: int | None = None
         for _ in range(_MOST_DELETIONS):
             if (deleted := self._last_deletion(wanted, before=before)) is None:
                 return
-            moment = self.log.at_revision(deleted.revision, self._bases)
-            if moment is not None:
-                with open_logged(moment, ports=self.ports, history=WHOLE_HISTORY) as database:
+            restore_point = self.log.at_revision(deleted.revision, self._bases)
+            if restore_point is not None:
+                with open_logged(restore_point, ports=self.ports, history=WHOLE_HISTORY) as database:
                     before = _forget_older(database.versions, key_of(deleted.record))
                     when = f" up to {moment_words(deleted.at)}" if deleted.at else ""
                     yield self.followed(Minutes.of(database, place=f"the change log{when}"))
             before = min(before or deleted.revision, deleted.revision)
 
     def followed(self, minutes: Minutes) -> Minutes:
-        """Return the minutes of an older state with what has become of its deletions since, by the log and the newest state.
+        """Return a copy of `window` that can report whether its deleted objects were recreated later.
 
-        `deletions` comes first: it reads the log.
+        Call `deletions` first, because this method uses the changes that it has read.
         """
         if not self._spans:
             return minutes
         return replace(minutes, since=partial(self._outcome, revision=minutes.history.revision, at=minutes.taken_at))
 
     def gone_since(self, wanted: Wanted, since: datetime) -> Iterator[Change]:
-        """Yield the deletion of each object that is not there again, the newest first. Labels are not looked at: deletions have none."""
+        """Yield the deletions of selected objects that have not been recreated, newest first.
+
+        Label selectors are ignored, because deletion records have no labels.
+        """
         latest = self._latest
         latest.clear()
-        gone: list[Change] = []
-        begun = [each.around[0].taken_at for each in self.gaps(since) if each.around is not None]
-        for change in self._changes(wanted, since=min([since, *begun])):
+        deleted: list[Change] = []
+        gap_starts = [gap.around[0].taken_at for gap in self.gaps(since) if gap.around is not None]
+        for change in self._changes(wanted, since=min([since, *gap_starts])):
             if (key := key_of(change.record)) in latest:
                 continue
             if not _is_looked_for(key, wanted):
@@ -257,35 +270,37 @@ class LoggedObjects:
                 continue
             latest[key] = _Latest(change.revision, not change.is_deletion, at=change.at)
             if change.is_deletion and (change.at is None or change.at >= since):
-                gone.append(change)
-        yield from (each for each in gone if not self._is_back(each))
+                deleted.append(change)
+        yield from (change for change in deleted if not self._is_back(change))
 
     def vanished_over(self, gap: Gap, wanted: Wanted) -> Iterator[bytes]:
-        """Yield the keys that were there when a gap began and not when it had ended, and is not there again.
+        """Yield the keys that disappeared during a gap in the log and have not been recreated.
 
-        `gone_since` comes first: it reads what the log has around the gap.
+        Call `deleted_since` first, because it reads the changes before and after the gap.
         """
         if gap.around is None:
             return
         before, after = gap.around
         try:
-            left = self._keys_in(after)
+            remaining_keys = self._keys_in(after)
             with open_stored(before, ports=self.ports) as database:
                 keys = database.versions.keys()
-                old = {key for key in keys if hash(key) not in left and wanted.may_have(key)}
+                snapshot_keys = {key for key in keys if hash(key) not in remaining_keys and wanted.may_have(key)}
         except UNUSABLE as error:
             self.tell(
                 f"cannot determine which objects were deleted between {moment_words(gap.since)} and "
                 f"{moment_words(gap.until)}: {error}"
             )
             return
-        new = {
-            key for key, each in self._latest.items() if each.at is not None and before.taken_at <= each.at <= gap.since
+        logged_keys = {
+            key
+            for key, state in self._latest.items()
+            if state.at is not None and before.taken_at <= state.at <= gap.since
         }
-        for key in sorted(old | new):
+        for key in sorted(snapshot_keys | logged_keys):
             last = self._latest.get(key)
-            was_there = last is None or (last.is_there and last.at is not None and last.at <= gap.since)
-            if not was_there or hash(key) in left or not _is_looked_for(key, wanted):
+            existed = last is None or (last.is_there and last.at is not None and last.at <= gap.since)
+            if not existed or hash(key) in remaining_keys or not _is_looked_for(key, wanted):
                 continue
             if not self._has_again(key, revision=revision_of(after) + 1, at=after.taken_at):
                 yield key
@@ -295,63 +310,67 @@ class LoggedObjects:
             return self._living.keys
         return read_keys(snapshot, ports=self.ports)
 
-    def _last_deletion(self, wanted: Wanted, *, before: int | None) -> Change | None:
-        """Return the last deletion of something that is meant and did not come back, below a revision."""
+    def _last_deletion(self, selection: Wanted, *, before: int | None) -> Change | None:
+        """Return the latest deletion of a selected object that was not recreated, below the revision `before`."""
         latest = self._latest
         latest.clear()
-        gone: dict[bytes, Change] = {}
-        with closing(self._changes(wanted)) as changes:
+        deleted: dict[bytes, Change] = {}
+        with closing(self._changes(selection)) as changes:
             for change in changes:
                 if (key := key_of(change.record)) in latest:
-                    if key in gone and _has_labels(change, wanted):
-                        return gone[key]
-                    gone.pop(key, None)  # it had other labels
+                    if key in deleted and _has_labels(change, selection):
+                        return deleted[key]
+                    deleted.pop(key, None)  # the labels did not match
                     continue
-                place = ANY_PREFIX.place_of(key)
-                if place is None or not wanted.may_be_at(place) or (place.own_resource in NOISE and not wanted.names):
+                location = ANY_PREFIX.place_of(key)
+                if (
+                    location is None
+                    or not selection.may_be_at(location)
+                    or (location.own_resource in NOISE and not selection.names)
+                ):
                     continue
-                is_there = not change.is_deletion or self._is_back(change)
-                latest[key] = _Latest(change.revision, is_there, is_there and _is_going(change))
-                if is_there or (place.own_resource in BY_THEMSELVES and not wanted.names):
+                exists = not change.is_deletion or self._is_back(change)
+                latest[key] = _Latest(change.revision, exists, exists and _is_going(change))
+                if exists or (location.own_resource in BY_THEMSELVES and not selection.names):
                     continue
                 if before is None or change.revision < before:
-                    if not wanted.labels:
+                    if not selection.labels:
                         return change
-                    gone[key] = change
-        return max(gone.values(), key=lambda each: each.revision, default=None)
+                    deleted[key] = change
+        return max(deleted.values(), key=lambda change: change.revision, default=None)
 
     def _is_back(self, deleted: Change) -> bool:
         return self._has_again(key_of(deleted.record), revision=deleted.revision, at=deleted.at)
 
     def _has_again(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
-        """Whether the newest state has a key of which the log knows nothing newer than its deletion."""
+        """Return whether a key exists again, although its last recorded change is a deletion."""
         return revision < self._told_since and self._living.has_again(key, revision=revision, at=at)
 
     def _outcome(self, deletion: ObjectDeletion, *, revision: int, at: datetime | None) -> ObjectDeletion:
-        """Return what has become of a deletion that the state of a revision and a time shows."""
-        now = self._latest.get(deletion.key)
-        if now is not None and now.revision > revision:
-            return replace(deletion, is_back=now.is_there and not now.is_going, is_going=now.is_going)
+        """Update a deletion that was observed at the given revision and time with the object's current state."""
+        state = self._latest.get(deletion.key)
+        if state is not None and state.revision > revision:
+            return replace(deletion, is_back=state.is_there and not state.is_going, is_going=state.is_going)
         if deletion.ended and self._has_again(deletion.key, revision=revision, at=at):
             return replace(deletion, is_back=True)
         return deletion
 
     @cached_property
     def _told_since(self) -> int:
-        """The revision from which on the log alone tells what is there: it leads to the newest state at hand."""
-        newest = next((each for each in reversed(self._bases) if not each.is_damaged), None)
+        """The revision from which the log is continuous up to the newest available state of the cluster."""
+        newest = next((snapshot for snapshot in reversed(self._bases) if not snapshot.is_damaged), None)
         if self.members is not None or newest is None:
-            return HIGHEST_REVISION  # a recovery may just have ended
+            return HIGHEST_REVISION  # a recovery may have just restored objects without any events
         return next(
-            (each.first for each in reversed(self._spans) if newest in each.bases(self._bases)), HIGHEST_REVISION
+            (span.first for span in reversed(self._spans) if newest in span.bases(self._bases)), HIGHEST_REVISION
         )
 
     @cached_property
     def _living(self) -> LivingKeys:
         return _read_living(self.members, self._bases, ports=self.ports, tell=self.tell)
 
-    def _changes(self, wanted: Wanted, *, since: datetime | None = None) -> Generator[Change]:
-        """Yield the changes of keys that can be meant, the newest first, each once. `since`: what is older is not read."""
+    def _changes(self, selection: Wanted, *, since: datetime | None = None) -> Generator[Change]:
+        """Yield each change to a possibly selected key once, newest first. Skip segments older than `since`."""
         lowest: int | None = None
         parts = [
             (span, segment)
@@ -361,46 +380,51 @@ class LoggedObjects:
         ]
         total = sum(segment.size_bytes for _, segment in parts)
         with self.ports.context.phase("reading the change log", total_bytes=total):
-            for (span, segment), found in zip(parts, self._read([each for _, each in parts], wanted), strict=True):
+            for (span, segment), changes in zip(
+                parts, self._read([segment for _, segment in parts], selection), strict=True
+            ):
                 if segment is span.segments[-1]:
                     lowest = span.last + 1
-                for change in reversed(found):
+                for change in reversed(changes):
                     if span.first <= change.revision < (lowest or change.revision + 1):
                         yield change
                 lowest = min(lowest or segment.name.first, segment.name.first)
 
-    def _read(self, segments: Sequence[Segment], wanted: Wanted) -> Iterator[list[Change]]:
-        """Yield what each segment has of keys that can be meant. A few are fetched ahead, as long as they are small."""
+    def _read(self, segments: Sequence[Segment], selection: Wanted) -> Iterator[list[Change]]:
+        """Yield the possibly selected changes of each segment, prefetching small segments."""
         context = self.ports.context
         read = partial(read_segment, self.ports.archive, decoder=self.ports.decoder)
         for segment, future in read_ahead(segments, read, bytes_at_once=_BYTES_AT_ONCE):
             try:
-                found = _picked(*future.result(), wanted)
+                matches = _picked(*future.result(), selection)
             except UNUSABLE as error:
                 reached = segment.name.first - 1
-                found = []
+                matches = []
                 for other, changes in read_instead(
-                    segment, self.ports.archive, lambda each: _picked(*read(each), wanted), after=reached
+                    segment,
+                    self.ports.archive,
+                    lambda replacement: _picked(*read(replacement), selection),
+                    after=reached,
                 ):
-                    found += [each for each in changes if reached < each.revision <= segment.name.last]
+                    matches += [change for change in changes if reached < change.revision <= segment.name.last]
                     reached = other.name.last
                 if reached < segment.name.last:
                     lost = f"{reached + 1} to {segment.name.last}"
                     self.ports.archive.emit("changes.unreadable", level="warning", revisions=lost, reason=str(error))
             del future
-            gc.collect(0)  # decoders are cycles with buffers of a MB, and a command hardly ever looks for garbage
+            # Decoders form reference cycles that hold about 1 MB each, and the CLI rarely runs the garbage collector.
+            gc.collect(0)
             context.raise_if_cancelled()
             context.progress.advance(segment.size_bytes)
-            yield found
+            yield matches
 
 
-def _picked(record: SegmentRecord, payload: bytes, wanted: Wanted) -> list[Change]:
-    """Return the changes of keys that can be meant."""
-    if not any(word in payload for word in wanted.words_in_keys):
+def _picked(record: SegmentRecord, payload: bytes, selection: Wanted) -> list[Change]:
+    if not any(word in payload for word in selection.words_in_keys):
         return []
     try:
-        changes = cut(payload, record.first_revision).having(wanted.words_in_keys)
-        return [each for each in changes if wanted.may_have(key_of(each.record))]
+        changes = cut(payload, record.first_revision).having(selection.words_in_keys)
+        return [change for change in changes if selection.may_have(key_of(change.record))]
     except Malformed as error:
         raise SnapshotDamaged(
             f"cannot parse the change log segment: {error}",
@@ -411,11 +435,14 @@ def _picked(record: SegmentRecord, payload: bytes, wanted: Wanted) -> list[Chang
 
 @contextmanager
 def open_logged(
-    moment: Moment, *, ports: RestorePointDependencies, history: KeptHistory = AS_KEPT
+    restore_point: Moment, *, ports: RestorePointDependencies, history: KeptHistory = AS_KEPT
 ) -> Iterator[LoggedDatabase]:
-    """Lend the database of a moment between two snapshots. Raises as `open_moment`."""
-    with open_moment(moment, ports=ports, history=history) as built, boltdb.open_versions(built.path) as versions:
-        name = f"{moment.snapshot.id} plus {count(built.changes, 'change')}"
+    """Yield the database of a restore point, opened for reading objects."""
+    with (
+        open_moment(restore_point, ports=ports, history=history) as built,
+        boltdb.open_versions(built.path) as versions,
+    ):
+        name = f"{restore_point.snapshot.id} plus {count(built.changes, 'change')}"
         yield LoggedDatabase(versions, name, built.at)
 
 
@@ -423,34 +450,39 @@ def _version(change: Change) -> KeyVersion:
     return KeyVersion.parse(change.record, deleted_at=change.revision if change.is_deletion else None)
 
 
-def _is_looked_for(key: bytes, wanted: Wanted) -> bool:
-    """Whether the deletion of a key may be one that somebody looks for."""
-    place = ANY_PREFIX.place_of(key)
-    if place is None or not wanted.may_be_at(place):
+def _is_looked_for(key: bytes, selection: Wanted) -> bool:
+    """Return whether a key matches the selection. Short-lived objects match only if they are selected by name."""
+    location = ANY_PREFIX.place_of(key)
+    if location is None or not selection.may_be_at(location):
         return False
-    return bool(wanted.names) or place.own_resource not in BY_THEMSELVES
+    return bool(selection.names) or location.own_resource not in BY_THEMSELVES
 
 
 def _is_going(change: Change) -> bool:
     version = _version(change)
-    found = read_object(version.key, version.value) if version.value and may_be_going(version.value) else None
-    return found is not None and found.is_going
+    stored_object = read_object(version.key, version.value) if version.value and may_be_going(version.value) else None
+    return stored_object is not None and stored_object.is_going
 
 
-def _has_labels(change: Change, wanted: Wanted) -> bool:
+def _has_labels(change: Change, selection: Wanted) -> bool:
     version = _version(change)
-    found = read_object(version.key, version.value or b"")
-    return found is not None and all(found.labels.get(name) == value for name, value in wanted.labels)
+    stored_object = read_object(version.key, version.value or b"")
+    return stored_object is not None and all(
+        stored_object.labels.get(name) == value for name, value in selection.labels
+    )
 
 
 def _forget_older(versions: FileVersions, key: bytes) -> int:
-    """Let a database know only the minutes before the deletion of a key began, as a member would; return that revision."""
+    """Hide the history that is more than `_HISTORY_WINDOW` older than the deletion of `key`, as compaction would.
+
+    Returns the last revision before the deletion started.
+    """
     recent = recent_deletions(versions.changes())
     deletion = recent.deletions.get(key)
     if deletion is None:
         return versions.revision
-    begun = recent.clock.time_of(deletion.before)
-    if begun is not None:
-        place = min(bisect_left(recent.clock.moments, begun - _MINUTES), len(recent.clock.moments) - 1)
-        versions.compact_revision = max(versions.compact_revision, min(recent.clock.revisions[place], deletion.before))
+    started_at = recent.clock.time_of(deletion.before)
+    if started_at is not None:
+        index = min(bisect_left(recent.clock.moments, started_at - _MINUTES), len(recent.clock.moments) - 1)
+        versions.compact_revision = max(versions.compact_revision, min(recent.clock.revisions[index], deletion.before))
     return deletion.before

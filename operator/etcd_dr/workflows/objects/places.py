@@ -1,10 +1,11 @@
-"""Where objects are read: the places that one command knows, in which order they are asked, and how each is opened.
+"""Opens the sources that Kubernetes objects are read from: members, stored snapshots and local files.
 
-- What was deleted is looked for in etcd's own last minutes first: in a member, else in a snapshot taken now. Then come
-  the stored snapshots, newest first: the one of a mass deletion has the minutes before it.
-- A database in clear lies on this machine only while it is read. A snapshot taken now goes nowhere else, and is no
-  proof of anything; its trailer and its pages are checked.
-- What unwraps, decrypts or fetches is loaded with the first place that needs it: a plain file is listed without that.
+A search for deleted objects starts with etcd's uncompacted history, which is read from a member or else from a
+temporary snapshot. It continues with the stored snapshots, newest first. A snapshot triggered by a mass deletion
+contains the history leading up to that deletion.
+
+Unencrypted databases stay on this machine only while they are read. A temporary snapshot has its checksum and pages
+checked, but it is never stored or recorded as verified.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from etcd_dr import boltdb
-from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.objects.deletions import ObjectDeletion
 from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.domain.text import moment, plain
+from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import EtcdError, NoUsableMember, SnapshotDamaged, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, Context
@@ -44,7 +45,7 @@ from etcd_dr.workflows.snapshots.stream import read_plain, receive_stream
 from etcd_dr.workflows.watched.unwrap import UnwrapDependencies, unwrap_file
 
 MOST_SNAPSHOTS = 10
-"""So many stored snapshots are read for something that is nowhere."""
+"""The maximum number of stored snapshots to search before giving up."""
 _HISTORY_SECONDS = 60.0
 
 
@@ -79,7 +80,7 @@ class LiveSnapshotDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class OpenDatabase:
-    """Its versions, what it is called, and when it was taken, as far as that is known."""
+    """An open database with its display name and, if known, the time of the snapshot."""
 
     versions: DatabaseHistory
     name: str
@@ -87,19 +88,26 @@ class OpenDatabase:
 
     @property
     def headline(self) -> str:
-        """What was read, for people."""
+        """A one-line description of the database for text output."""
         taken = f", taken {moment(self.taken_at)}" if self.taken_at else ""
         return plain(f"{self.name}{taken}, revision {self.versions.revision}")
 
     @property
     def document(self) -> dict[str, Any]:
-        """The same for programs."""
-        return {"source": self.name, "taken_at": as_document(self.taken_at), "revision": self.versions.revision}
+        """The fields that identify the database in JSON output."""
+        return _source_fields(self.name, self.taken_at, self.versions.revision)
+
+
+def _source_fields(name: str, taken_at: datetime | None, revision: int) -> dict[str, Any]:
+    return {"source": name, "taken_at": time_document(taken_at) if taken_at is not None else None, "revision": revision}
 
 
 @contextmanager
 def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: Context) -> Iterator[OpenDatabase]:
-    """Lend a plain database file that nobody has proven yet: a damaged one may lead in circles. Raises SnapshotDamaged."""
+    """Check an unverified database file and open it. Raises SnapshotDamaged if the file is damaged.
+
+    The check is required because a damaged file can contain page cycles.
+    """
     examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
@@ -119,7 +127,7 @@ def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: 
 
 @contextmanager
 def open_file(path: Path, *, ports: UnwrapDependencies) -> Iterator[OpenDatabase]:
-    """Lend a database file in any envelope. Raises SnapshotDamaged, and as `unwrap_file`."""
+    """Open a database file that may be compressed, encrypted or archived. See `unwrap_file` for the errors."""
 
     with unwrap_file(path, name=str(path), ports=ports) as plain:
         taken_at = plain.name.taken_at or plain.changed_at
@@ -129,7 +137,10 @@ def open_file(path: Path, *, ports: UnwrapDependencies) -> Iterator[OpenDatabase
 
 @contextmanager
 def open_stored(snapshot: Snapshot, *, ports: StoredSnapshotDependencies) -> Iterator[OpenDatabase]:
-    """Lend a stored snapshot. Raises SnapshotDamaged, StoreError, IdentityMissing, DecryptionFailed, LocalStorageFull."""
+    """Download a stored snapshot to scratch space and open it.
+
+    Raises SnapshotDamaged, StoreError, IdentityMissing, DecryptionFailed or LocalStorageFull.
+    """
 
     manifest = snapshot.manifest
     with ports.scratch.create(expected_bytes=manifest.database.size_bytes) as plain:
@@ -139,15 +150,15 @@ def open_stored(snapshot: Snapshot, *, ports: StoredSnapshotDependencies) -> Ite
 
 
 @contextmanager
-def open_now(ports: LiveSnapshotDependencies) -> Iterator[OpenDatabase]:
-    """Lend what a member holds now, by a snapshot that is kept nowhere. Raises NoUsableMember."""
+def open_now(dependencies: LiveSnapshotDependencies) -> Iterator[OpenDatabase]:
+    """Take a temporary snapshot from a member and open it. Raises NoUsableMember if every member fails."""
 
-    context = ports.context
-    connector = ports.connector
-    limits = ports.limits
+    context = dependencies.context
+    connector = dependencies.connector
+    limits = dependencies.limits
     problems: list[str] = []
     for endpoint in connector.endpoints:
-        with ports.scratch.create(expected_bytes=0) as plain:
+        with dependencies.scratch.create(expected_bytes=0) as plain:
             try:
                 with (
                     context.phase(f"reading from {endpoint}"),
@@ -178,10 +189,12 @@ def open_now(ports: LiveSnapshotDependencies) -> Iterator[OpenDatabase]:
 
 @dataclass(frozen=True, slots=True)
 class Minutes:
-    """The last minutes that one place has. `file` None: a member itself, which has no past beyond them.
+    """The uncompacted history of one source, which usually covers a few minutes.
 
-    `said` is the word for --from; empty: only the members have it. `since` tells what has become of a deletion since then, as far as
-    newer states are known.
+    Attributes:
+        file: The source's database, or None if the source is a running member.
+        from_argument: The value of --from that selects the source, or an empty string if there is none.
+        update_deletion: Updates a deletion with any newer information about the object.
     """
 
     place: str
@@ -193,26 +206,31 @@ class Minutes:
 
     @classmethod
     def of(cls, database: OpenDatabase, *, place: str = "", said: str = "") -> Minutes:
-        """Return those that a database has."""
         return cls(place or database.name, database.versions, database.versions, database.taken_at, said)
 
     def objects(self, choice: ClusterChoice) -> ObjectHistory:
-        """Return what is known here of the cluster that is meant. Raises UsageError where that is not clear."""
+        """Return the object history of the selected Kubernetes cluster.
+
+        Raises UsageError if the choice is ambiguous.
+        """
         return choice.history(self.history) if self.file is None else choice.database(self.file)
 
     def each_cluster(self, choice: ClusterChoice) -> Sequence[ObjectHistory]:
-        """Return what is known here of each cluster, or only of the one that was named."""
+        """Return the object history of the selected Kubernetes cluster, or of every cluster if none is selected."""
         return choice.histories(self.history) if self.file is None else choice.databases(self.file)
 
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """Where one command can read objects.
+    """The sources that a command can read objects from.
 
-    `database` opens what was named, else the newest proven snapshot, or one taken now. `minutes` yields what was named, else the
-    members, then what the log of changes has, and so many stored snapshots; each is closed when the next one is asked for.
-    `knows_any`: a member or a store is configured. `versions` are those in the log of changes, the newest first, of one cluster.
-    `logged` yields the minutes before the last deletions that the log has; nothing where a place was named.
+    Attributes:
+        database: Opens the specified source. The default is the newest verified snapshot, or a live snapshot.
+        windows: Yields the history of the specified source. By default, it yields the members, the change log and then
+            the given number of stored snapshots. Each window is closed when the next one is requested.
+        is_configured: Returns whether any member or store is configured.
+        versions: Yields one Kubernetes cluster's object versions from the change log, newest first.
+        logged: Yields the history before the latest deletions in the change log, unless a source was specified.
     """
 
     database: Callable[[], AbstractContextManager[OpenDatabase]]
@@ -222,7 +240,7 @@ class Places:
     logged: Callable[[], Iterator[Minutes]] = lambda: iter(())
 
     def nothing_read(self) -> NoUsableMember:
-        """Return the error for a past that could not be looked at: it must not sound as if there was nothing in it."""
+        """Return the error to raise if no source could be read, which must not be mistaken for an empty result."""
         return NoUsableMember(
             "cannot read from any member or stored snapshot"
             if self.knows_any()
@@ -235,59 +253,63 @@ class Places:
 def member_minutes(
     members: HistoryConnector | None, *, ports: LiveSnapshotDependencies, tell: Callable[[str], object]
 ) -> Iterator[Minutes]:
-    """Lend the last minutes of one member, else a snapshot that is kept nowhere; nothing where neither can be had.
+    """Yield the history of one member, falling back to a temporary snapshot. Yield nothing if both fail.
 
-    `members` None: only Talos leads to them. `tell` is given why one could not be read.
+    `members` is None if the members are reachable only through Talos. Failures are reported to `warn`.
     """
-    with ExitStack() as opened:
-        minutes = live_minutes(members, opened, clock=ports.context.clock, tell=tell) if members is not None else None
-        if minutes is None:
+    with ExitStack() as stack:
+        window = live_minutes(members, stack, clock=ports.context.clock, tell=tell) if members is not None else None
+        if window is None:
             try:
-                minutes = Minutes.of(opened.enter_context(open_now(ports)))
+                window = Minutes.of(stack.enter_context(open_now(ports)))
             except EtcdError as error:
                 tell(str(error))
                 return
-        yield minutes
+        yield window
 
 
 def live_minutes(
     members: HistoryConnector,
-    opened: ExitStack,
+    stack: ExitStack,
     *,
     clock: Clock,
     tell: Callable[[str], object],
     deadline: float = _HISTORY_SECONDS,
 ) -> Minutes | None:
-    """Return the last minutes of the first member that answers, which `opened` closes; None: none does, and `tell` was given why.
+    """Return the history of the first member that responds, or None if no member does.
 
-    `deadline` is seconds for each call.
+    `stack` takes ownership of the connection, and failures are reported to `warn`. `deadline` is the timeout of each
+    request in seconds.
     """
     for endpoint in members.endpoints:
-        with ExitStack() as tried:
+        with ExitStack() as attempt:
             try:
-                found = tried.enter_context(members.history(endpoint, deadline=deadline))
-                known = found.revision  # asks for all of it
+                history = attempt.enter_context(members.history(endpoint, deadline=deadline))
+                revision = history.revision  # loads the complete history
             except EtcdError as error:
                 tell(str(error))
                 continue
-            opened.push(tried.pop_all())
-            return Minutes(f"etcd at {endpoint}, revision {known}", found, taken_at=clock.now())
+            stack.push(attempt.pop_all())
+            return Minutes(f"etcd at {endpoint}, revision {revision}", history, taken_at=clock.now())
     return None
 
 
 def stored_minutes(
     snapshots: Iterable[Snapshot], *, ports: StoredSnapshotDependencies, limit: int
 ) -> Iterator[Minutes]:
-    """Lend the last minutes of one sound snapshot after the other, the newest first, `limit` at most. They are given oldest first."""
-    sound = [each for each in snapshots if not each.is_damaged]
-    for snapshot in sound[::-1][:limit]:
+    """Yield the history of up to `limit` undamaged snapshots, newest first. The input must be ordered oldest first."""
+    undamaged = [snapshot for snapshot in snapshots if not snapshot.is_damaged]
+    for snapshot in undamaged[::-1][:limit]:
         with open_stored(snapshot, ports=ports) as database:
             yield Minutes.of(database, place=f"snapshot {snapshot.id}", said=str(snapshot.id))
 
 
 @dataclass(frozen=True, slots=True)
 class Then:
-    """What was found, and where: for people, and for programs. `uid` is that of the cluster, as in ObjectHistory."""
+    """The objects that a lookup found, and a description of their source for text and JSON output.
+
+    `uid` identifies the Kubernetes cluster.
+    """
 
     headline: str
     document: dict[str, Any]
@@ -295,56 +317,57 @@ class Then:
     uid: str = ""
 
 
-def find_then(places: Places, wanted: Wanted, choice: ClusterChoice, *, revision: int | None) -> Then:
-    """Return the objects as a snapshot has them, or as they were at a revision that a member or a snapshot still knows.
+def find_then(sources: Places, selection: Wanted, choice: ClusterChoice, *, revision: int | None) -> Then:
+    """Return the selected objects from a snapshot, or as of `revision` if one is given.
 
-    Raises SnapshotNotFound where nothing has the revision, and NoUsableMember where nothing could be asked for it.
+    Raises SnapshotNotFound if no member or snapshot has the revision, and NoUsableMember if no source can be read.
     """
     if revision is None:
-        with places.database() as database:
+        with sources.database() as database:
             objects = choice.database(database.versions)
-            return Then(database.headline, database.document, find_live(objects, wanted), objects.uid)
-    looked: list[str] = []
-    for minutes in places.minutes(MOST_SNAPSHOTS):
-        is_left = minutes.history.compact_revision <= revision
-        if (is_left or wanted.names) and revision <= minutes.history.revision:
-            past = minutes.objects(choice)
-            if (found := _find_as_of(past, wanted, revision)) is not None:
+            return Then(database.headline, database.document, find_live(objects, selection), objects.uid)
+    searched: list[str] = []
+    for window in sources.minutes(MOST_SNAPSHOTS):
+        is_uncompacted = window.history.compact_revision <= revision
+        if (is_uncompacted or selection.names) and revision <= window.history.revision:
+            history = window.objects(choice)
+            if (matches := _find_as_of(history, selection, revision)) is not None:
                 return Then(
-                    plain(f"{minutes.place}, as of revision {revision}"),
-                    {"source": minutes.place, "taken_at": as_document(minutes.taken_at), "revision": revision},
-                    found,
-                    past.uid,
+                    plain(f"{window.place}, as of revision {revision}"),
+                    _source_fields(window.place, window.taken_at, revision),
+                    matches,
+                    history.uid,
                 )
-        looked.append(minutes.place)
-    if not looked:
-        raise places.nothing_read()
+        searched.append(window.place)
+    if not searched:
+        raise sources.nothing_read()
     raise SnapshotNotFound(
-        f"revision {revision} is not available in {' or '.join(looked)}",
-        next_step=hint("List the available versions:", ShellCommand(_history_command(wanted, choice))),
+        f"revision {revision} is not available in {' or '.join(searched)}",
+        next_step=hint("List the available versions:", ShellCommand(_history_command(selection, choice))),
     )
 
 
-def _find_as_of(past: ObjectHistory, wanted: Wanted, revision: int) -> FoundObjects | None:
-    """Return the objects as they were at a revision; None where that was compacted.
+def _find_as_of(history: ObjectHistory, selection: Wanted, revision: int) -> FoundObjects | None:
+    """Return the selected objects as of `revision`, or None if compaction has removed those versions.
 
-    Of single objects a compaction leaves the version that it met. That one is older, and `objects history` lists it.
+    Compaction keeps the latest version of each object. Objects that are selected by name can therefore be available at
+    a revision before the compaction, and `objects history` lists those versions.
     """
-    compacted = past.source.compact_revision
+    compacted = history.source.compact_revision
     if revision >= compacted:
-        return find_at(past, wanted, revision)
-    if not wanted.names:
+        return find_at(history, selection, revision)
+    if not selection.names:
         return None
-    found = find_at(past, wanted, compacted)
-    names_each = len(found.objects) == len(wanted.names) and (
-        wanted.only_itself or not any(map(holds_others, found.objects))
+    matches = find_at(history, selection, compacted)
+    is_complete = len(matches.objects) == len(selection.names) and (
+        selection.only_itself or not any(map(holds_others, matches.objects))
     )
-    return found if names_each and all(each.revision <= revision for each in found.objects) else None
+    return matches if is_complete and all(match.revision <= revision for match in matches.objects) else None
 
 
-def _history_command(wanted: Wanted, choice: ClusterChoice) -> str:
-    """Return the command for the versions of what is meant, with placeholders only for what was not said."""
-    names = [f"{kind}/{name}" for kind, name in wanted.names[:1]] or ["KIND/NAME"]
-    places = [word for each in wanted.namespaces for word in ("-n", each)]
+def _history_command(selection: Wanted, choice: ClusterChoice) -> str:
+    """Return the `objects history` command for a selection, with a placeholder if no object was specified."""
+    names = [f"{kind}/{name}" for kind, name in selection.names[:1]] or ["KIND/NAME"]
+    namespace_flags = [word for namespace in selection.namespaces for word in ("-n", namespace)]
     prefix = ["--etcd-prefix", choice.prefix] if choice.prefix is not None else []
-    return shlex.join(["etcd-dr", "objects", "history", *names, *places, *prefix])
+    return shlex.join(["etcd-dr", "objects", "history", *names, *namespace_flags, *prefix])

@@ -1,14 +1,13 @@
-"""Write a snapshot whose revisions are raised already, for restores that raise none: those of k3s, RKE2, k0s and Talos.
+"""Writes a snapshot whose revision is already bumped, because k3s, RKE2, k0s and Talos do not bump it on restore.
 
-Where revisions come back that were used before, a controller that had watched them misses every change until they are
-passed.
+Without a bump, the restored cluster reuses revisions. A controller then misses every change until the cluster passes
+the last revision that the controller has seen.
 
-1. See that a tool of etcd's is here that can raise revisions, and that there is room.
-2. Fetch the database, and restore it as the only member of a new cluster. By how much it is raised, a recovery would
-   decide likewise.
-3. Read the result: its revisions are raised, all older ones compacted, and its HashKV is the one that follows from
-   the source, so it has the same keys.
-4. Write its database with the SHA-256 behind it, as etcd sends a snapshot.
+1. Check for an etcd tool that can bump the revision, and for enough disk space.
+2. Download the database and restore it as a single-member cluster, with the bump that a recovery would use.
+3. Check that the revision is bumped, that older revisions are compacted, and that HashKV has the value predicted from
+   the source. This shows that the keys are unchanged.
+4. Write the database followed by its SHA-256 checksum, which is etcd's snapshot format.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ from etcd_dr.workflows.snapshots.stream import fetch_snapshot
 
 _BLOCK_BYTES = 1 << 20
 _ALONE = ("http://localhost:2380",)
-"""The peer URL of a member that nobody starts."""
+"""Required by the restore tool, although the restored member is never started."""
 
 
 class SingleMemberRestoreDependencies(Protocol):
@@ -72,7 +71,10 @@ class RevisionBumpDependencies(SingleMemberRestoreDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RaisedFile:
-    """A plain snapshot file, whose last `revision` is higher `by` so much than it was. `built`: of what, with changes behind a snapshot."""
+    """An unencrypted snapshot file whose last revision was increased by `bump` to `revision`.
+
+    `built` describes the source database if it was built from the change log.
+    """
 
     path: Path
     size_bytes: int
@@ -83,7 +85,7 @@ class RaisedFile:
 
 
 def fetch_raised(
-    moment: Moment,
+    restore_point: Moment,
     destination: Path,
     *,
     ports: RevisionBumpDependencies,
@@ -91,12 +93,13 @@ def fetch_raised(
     overwrite: bool = False,
     known: Sequence[Snapshot] = (),
 ) -> RaisedFile:
-    """Write the database of a moment with raised revisions. `known` are all snapshots of the cluster, oldest first.
+    """Write the database of a restore point to `destination` with a bumped revision.
 
-    Raises as `fetch_moment`, ToolMissing, ToolFailed; then nothing is left at the destination.
+    `known` contains all of the cluster's snapshots, oldest first. Raises ToolMissing, ToolFailed or any error of
+    `fetch_restore_point`. A failure leaves no partial file.
     """
-    server = server_version(moment.snapshot.manifest)
-    size_bytes = room_for(moment)
+    server = server_version(restore_point.snapshot.manifest)
+    size_bytes = room_for(restore_point)
     ports.restorer.version_for(server, must_bump=True)  # 1
     with (
         whole_file(files, destination, overwrite=overwrite, expected_bytes=size_bytes) as part,
@@ -104,13 +107,13 @@ def fetch_raised(
     ):
         plain = directory / "snapshot.db"
         data_dir = directory / "raised.etcd"
-        built = _fetch(moment, plain, ports=ports, known=known)  # 2
+        built = _fetch(restore_point, plain, ports=ports, known=known)  # 2
         with ports.context.phase("bumping the revision"):
             before = _status(plain, ports.context, before_bump=True)
             now = ports.context.clock.now()
             log = read_change_log(ports.archive)
             highest = highest_logged((span.last for span in log.spans), snapshots=known, until=now)
-            by = bump_for(before.current_revision, highest_seen=highest, snapshots=known, until=now)
+            bump = bump_for(before.current_revision, highest_seen=highest, snapshots=known, until=now)
             restore_alone(
                 plain,
                 data_dir,
@@ -118,26 +121,26 @@ def fetch_raised(
                 server=server,
                 name="default",
                 peer_urls=_ALONE,
-                bump_revision=by,
-                checks_trailer=False,  # every page was read, and the result is proven by itself
+                bump_revision=bump,
+                checks_trailer=False,  # every page has been checked, and the result is verified separately
             )
             plain.unlink()
             after = _status(data_dir / DATABASE, ports.context)  # 3
-        expected = bumped_hash_kv(before.hash_before_bump or 0, last_revision=before.revision, bump=by)
+        expected = bumped_hash_kv(before.hash_before_bump or 0, last_revision=before.revision, bump=bump)
         if after.hash_kv != expected:
             raise SnapshotDamaged(
                 f"the hash (HashKV) after the revision bump is {after.hash_kv}, but {expected} was expected",
-                subject=f"snapshot {moment.snapshot.id}",
+                subject=f"snapshot {restore_point.snapshot.id}",
                 next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
             )
-        written = 0
+        written_bytes = 0
         sha256 = hashlib.sha256()
         with ports.context.phase("writing", total_bytes=size_bytes):
             for block in ports.context.follow(_with_trailer(data_dir / DATABASE)):  # 4
                 sha256.update(block)
-                written += len(block)
+                written_bytes += len(block)
                 part.write(block)
-    return RaisedFile(destination, written, Digest.of_sha256(sha256.digest()), expected.revision, by, built)
+    return RaisedFile(destination, written_bytes, Digest.of_sha256(sha256.digest()), expected.revision, bump, built)
 
 
 def restore_alone(
@@ -151,17 +154,18 @@ def restore_alone(
     bump_revision: int = 0,
     checks_trailer: bool = True,
 ) -> None:
-    """Restore a plain snapshot as the only member of a new cluster. Raises as `Restorer.restore`.
+    """Restore an unencrypted snapshot as the only member of a new cluster.
 
-    A downgrade to 3.4 that was never ended is ended in `plain`, as a recovery does, or no etcd 3.5 would start on it.
+    If the snapshot records an unfinished downgrade to 3.4, the downgrade is canceled by modifying `plain`. Otherwise,
+    etcd 3.5 would not start on the data. Errors from `Restorer.restore` propagate.
     """
-    ended = boltdb.end_of_downgrade(plain)
-    if ended is not None:
-        at, body = ended
+    downgrade_patch = boltdb.end_of_downgrade(plain)
+    if downgrade_patch is not None:
+        offset, body = downgrade_patch
         with plain.open("r+b") as file:
-            file.seek(at)
+            file.seek(offset)
             file.write(body)
-    order = RestoreOrder(
+    request = RestoreOrder(
         source=plain,
         data_dir=data_dir,
         name=name,
@@ -169,24 +173,24 @@ def restore_alone(
         initial_cluster={name: peer_urls},
         token=f"etcd-dr-{name}-{ports.context.tokens.token()}",
         bump_revision=bump_revision,
-        skip_hash_check=not checks_trailer or ended is not None,
+        skip_hash_check=not checks_trailer or downgrade_patch is not None,
     )
-    ports.restorer.restore(order, server=server, cancellation=ports.context.cancellation)
+    ports.restorer.restore(request, server=server, cancellation=ports.context.cancellation)
 
 
 def _fetch(
-    moment: Moment, plain: Path, *, ports: RevisionBumpDependencies, known: Sequence[Snapshot]
+    restore_point: Moment, plain: Path, *, ports: RevisionBumpDependencies, known: Sequence[Snapshot]
 ) -> BuiltMoment | None:
-    if moment.segments:
+    if restore_point.segments:
         archive = ports.archive
         decoder = ports.decoder
-        return fetch_moment(moment, plain, archive=archive, decoder=decoder, files=ports.files, known=known)
-    fetch_snapshot(ports.archive, moment.snapshot.manifest, plain, decoder=ports.decoder, files=ports.files)
+        return fetch_moment(restore_point, plain, archive=archive, decoder=decoder, files=ports.files, known=known)
+    fetch_snapshot(ports.archive, restore_point.snapshot.manifest, plain, decoder=ports.decoder, files=ports.files)
     return None
 
 
 def _status(database: Path, context: Context, *, before_bump: bool = False) -> DatabaseStatus:
-    found = boltdb.examine(
+    examination = boltdb.examine(
         database,
         live_keys=False,
         with_hash_kv=not before_bump,
@@ -194,14 +198,14 @@ def _status(database: Path, context: Context, *, before_bump: bool = False) -> D
         status_hash=False,
         stop=context.raise_if_cancelled,
     )
-    if found.status is None or not found.is_intact:
-        first = f": {found.errors[0].detail}" if found.errors else ""
+    if examination.status is None or not examination.is_intact:
+        detail = f": {examination.errors[0].detail}" if examination.errors else ""
         raise SnapshotDamaged(
-            f"the database is damaged{first}",
+            f"the database is damaged{detail}",
             subject="downloaded snapshot" if before_bump else "restored copy of the snapshot",
             next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
         )
-    return found.status
+    return examination.status
 
 
 def _with_trailer(database: Path) -> Iterator[bytes]:

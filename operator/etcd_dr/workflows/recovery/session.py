@@ -1,8 +1,7 @@
-"""What a recovery is looked at, planned and carried out with: store, nodes and members, and what a person said.
+"""The recovery session, which assesses a cluster and creates plans from the user's choices.
 
-- `etcd-dr recover` and the operator's EtcdRecovery open one each, and differ in nothing below it.
-- What the configuration does not name is left out, and the assessment says so.
-- Looks and plans change nothing; only `ports` leads to what does.
+The `etcd-dr recover` command and the operator's EtcdRecovery controller share this logic. Sources that are not
+configured are skipped, and the assessment reports them. Assessing and planning do not change the cluster.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ from etcd_dr.workflows.watched.store import WatchedStore
 
 _FILE_SECONDS = 15.0
 _NEWEST_BACKUPS = 20
-"""How many of another tool's files are tried before a recovery goes on with an older one."""
+"""The maximum number of new external backups to try before a recovery falls back to an older one."""
 NAME_A_KEY = "--identity FILE"
 
 
@@ -119,7 +118,10 @@ class SessionDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """What the user said: about members, and about the plan to make. `typed`: the same as options, each behind a space."""
+    """The user's plan options, and the members that the user declared lost or intact.
+
+    `flags` contains the same choices as command-line options, each preceded by a space.
+    """
 
     statements: Mapping[str, Statement] = field(default_factory=dict)
     options: PlanOptions = DEFAULT_OPTIONS
@@ -130,9 +132,10 @@ NO_CHOICE = Choice()
 
 
 def need_checked_members(target: Target) -> None:
-    """Raise UsageError where the members' certificates are not checked: then no recovery is carried out."""
+    """Raise UsageError if TLS verification of the members is disabled, because a recovery would be unsafe."""
     if target.etcd is not None and target.etcd.trusts_anyone:
-        # It stops etcd and removes members by what the members say: an impostor could have it end a good one.
+        # A recovery stops etcd and removes members based on the members' responses. An impostor could make it remove a
+        # healthy member.
         raise UsageError(
             "cannot run a recovery while TLS certificate verification is disabled",
             subject="--insecure-skip-tls-verify (insecure_skip_tls_verify)",
@@ -148,9 +151,10 @@ def need_checked_members(target: Target) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """One assessment of the cluster, with every recovery method. `lock` belongs to an unfinished recovery.
+    """An assessment of the cluster, together with the possible recovery methods.
 
-    `restored_snapshot` is the snapshot that a restore would use. `key_error` is set if no available key decrypts it.
+    `lock` is set if another recovery is unfinished. `restored_snapshot` is the snapshot that a restore would use, and
+    `key_error` is set if no available key decrypts it.
     """
 
     survey: Survey
@@ -164,30 +168,35 @@ class Look:
         return self.survey.assessment
 
 
-def _restored_snapshot(candidates: Sequence[Candidate], survey: Survey) -> Snapshot | None:
+def _restored_snapshot(candidates: Sequence[Candidate], result: Survey) -> Snapshot | None:
     targets = {candidate.target for candidate in candidates if candidate.way is Way.RESTORE}
-    snapshots = survey.catalogue.value.snapshots if survey.catalogue.value else ()
+    snapshots = result.catalogue.value.snapshots if result.catalogue.value else ()
     return next((snapshot for snapshot in snapshots if str(snapshot.id) in targets), None)
 
 
-def _completed(candidate: Candidate, completed: Callable[[str], str]) -> Candidate:
-    return candidate.model_copy(update={"manual_steps": tuple(map(completed, candidate.manual_steps))})
+def _completed(candidate: Candidate, complete_commands: Callable[[str], str]) -> Candidate:
+    return candidate.model_copy(update={"manual_steps": tuple(map(complete_commands, candidate.manual_steps))})
 
 
 def _with_more(candidate: Candidate, reasons: Sequence[str], switches: Sequence[str]) -> Candidate:
-    """Return a way that restores a snapshot with more to know, and with more options in its command; any other as it is."""
+    """Append reasons and command-line flags to a restore candidate. Return other candidates unchanged."""
     if candidate.way is not Way.RESTORE:
         return candidate
-    more = {"reasons": (*candidate.reasons, *reasons), "switches": (*candidate.switches, *switches)}
-    return candidate.model_copy(update=more)
+    update = {"reasons": (*candidate.reasons, *reasons), "switches": (*candidate.switches, *switches)}
+    return candidate.model_copy(update=update)
 
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """`store` None: none is configured. `control_plane` None: no nodes are, or Talos drives them.
+    """The configuration, store and nodes that are used to recover one cluster.
 
-    `by` is who makes its plans; `completed` makes our commands in a text ready to be pasted. `note` prints a line for
-    the user. `node_error` is the reason why a search for the nodes failed.
+    Attributes:
+        store: The snapshot store, or None if no store is configured.
+        control_plane: The nodes, or None if they are not configured or are controlled through Talos.
+        author: The name that is recorded in new plans.
+        complete_commands: Adds options to the etcd-dr commands in a text, so that the user can paste them.
+        note: Prints a line for the user.
+        node_error: The error from node discovery, if it failed.
     """
 
     target: Target
@@ -205,35 +214,42 @@ class Session:
 
     @property
     def archive(self) -> Archive:
-        """Where the cluster's snapshots are kept, if there is a store."""
+        """The cluster's snapshot archive. It is only available if a store is configured."""
         if self.store is None:
             raise AssertionError("cannot access snapshots because no store is configured")
         return Archive(self.store, self.layout, self.context)
 
     def look(self, choice: Choice = NO_CHOICE) -> Look:
-        """Look at everything and propose. Raises UsageError, SnapshotNotFound, SnapshotAmbiguous."""
-        unread = self._read_new_backups()
-        survey = self._survey(
+        """Assess the cluster and propose recovery methods.
+
+        Raises UsageError if `choice` is invalid, and SnapshotNotFound or SnapshotAmbiguous if it does not identify
+        exactly one snapshot.
+        """
+        scan_problem = self._read_new_backups()
+        result = self._survey(
             choice.statements, lambda catalogue: trust_named(catalogue, choice.options.trust_unsigned)
         )
-        tools = [program.version for program in find_restore_tools(self.dependencies.etcd_programs(self.target))]
+        tool_versions = [
+            program.version for program in find_restore_tools(self.dependencies.etcd_programs(self.target))
+        ]
         logged = (
-            read_log(survey, self.dependencies.log_reader(self.target, self.archive), options=choice.options)
+            read_log(result, self.dependencies.log_reader(self.target, self.archive), options=choice.options)
             if self.store
             else None
         )
-        candidates = propose_recovery(survey, options=choice.options, tools=tools, logged=logged)
-        restored = _restored_snapshot(candidates, survey)
-        key_error, told = self._try_key(restored)
-        if survey.assessment.server is not None:  # its steps are commands, some of them ours
-            candidates = tuple(_completed(each, self.completed) for each in candidates)
-        reasons = [*filter(None, (told, unread))]
+        candidates = propose_recovery(result, options=choice.options, tools=tool_versions, logged=logged)
+        restored = _restored_snapshot(candidates, result)
+        key_error, key_message = self._try_key(restored)
+        # the manual steps for k3s and similar servers include etcd-dr commands
+        if result.assessment.server is not None:
+            candidates = tuple(_completed(candidate, self.completed) for candidate in candidates)
+        reasons = [*filter(None, (key_message, scan_problem))]
         switches = [NAME_A_KEY] if key_error is not None else []
-        candidates = tuple(_with_more(each, reasons, switches) for each in candidates)
-        return Look(survey, candidates, self.lock(), restored, key_error)
+        candidates = tuple(_with_more(candidate, reasons, switches) for candidate in candidates)
+        return Look(result, candidates, self.lock(), restored, key_error)
 
     def with_identity(self, path: Path) -> Self:
-        """Return the session with one more file that may open snapshots."""
+        """Return a copy of the session with an additional private key file."""
         encryption = self.target.encryption
         files = (*encryption.identity_files, path)
         return replace(
@@ -241,13 +257,13 @@ class Session:
         )
 
     def _read_new_backups(self) -> str:
-        """Read what another tool has written since somebody looked last, and return what keeps that from being done."""
+        """Scan for new external backups. Return a warning if the scan fails, or an empty string otherwise."""
         if not isinstance(self.store, WatchedStore):
             return ""
-        order = self.dependencies.scan_request(self.target, taken_by=self.by, newest=_NEWEST_BACKUPS, at_once=1)
-        ports = self.dependencies.for_external_backups(self.target, self.archive)
+        request = self.dependencies.scan_request(self.target, taken_by=self.by, newest=_NEWEST_BACKUPS, at_once=1)
+        dependencies = self.dependencies.for_external_backups(self.target, self.archive)
         try:
-            read_newest_good(order, self.store.files, ports=ports)
+            read_newest_good(request, self.store.files, ports=dependencies)
         except Cancelled:
             raise
         except EtcdDrError as error:
@@ -255,9 +271,9 @@ class Session:
         return ""
 
     def look_now(self) -> Present | None:
-        """Return how the cluster stands now; None where the configuration names neither members nor nodes.
+        """Return the cluster's current state, or None if neither members nor nodes are configured.
 
-        A machine that has the store alone, and not the files that members or nodes ask for, cannot tell.
+        The quorum status is unknown if this machine lacks the credentials for the members or nodes.
         """
         target = self.target
         if target.etcd is None and target.talos is None and self.control_plane is None:
@@ -265,11 +281,12 @@ class Session:
         try:
             return Present.of(self._survey({}).assessment)
         except (ConfigError, FileUnreadable) as error:
-            reason, now = f"cannot check the cluster from this machine: {error}", self.context.clock.now()
+            reason = f"cannot check the cluster from this machine: {error}"
+            now = self.context.clock.now()
             return Present(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr recover assess")
 
     def is_statefulset_held(self) -> bool:
-        """Return whether etcd-dr is blocking pod scheduling for the members' StatefulSet. False if that is unknown."""
+        """Return whether etcd-dr is known to be blocking pod scheduling for the members' StatefulSet."""
         section = self.target.control_plane.pods if self.target.control_plane is not None else None
         if section is None:
             return False
@@ -279,81 +296,87 @@ class Session:
             return False  # the hold or the assessment that follows reports the error
 
     def unfinished(self, said: str | None) -> str | None:
-        """Return which recovery is meant, as `only_unfinished` does."""
+        """Return the recovery ID that matches `id_prefix`, or by default the ID of the only unfinished recovery."""
         return only_unfinished(self.journal(), said, lock=None if self.without_store else self.lock())
 
     def lock(self) -> RecoveryLock | None:
-        """Return the lock of a recovery that has not ended; None also where the store cannot be asked."""
+        """Return the lock of an unfinished recovery, or None if there is no lock or the store cannot be read."""
         try:
             return read_lock(self.archive) if self.store is not None else None
         except EtcdDrError:
-            return None  # the run that would need it says so
+            return None  # a recovery reports the error when it tries to acquire the lock
 
-    def _try_key(self, meant: Snapshot | None) -> tuple[EtcdDrError | None, str]:
-        """Return the error if no key decrypts the snapshot, and a sentence that reports the result.
+    def _try_key(self, snapshot: Snapshot | None) -> tuple[EtcdDrError | None, str]:
+        """Try to decrypt a snapshot, and return the key error (if any) and a message for the user.
 
-        A restore stays possible without a key, because a plan can be created on one machine and run on another.
+        A missing key does not rule out a restore, because a plan can be created on one machine and run on another.
         """
-        if meant is None or self.store is None or not meant.summary.is_encrypted:
+        if snapshot is None or self.store is None or not snapshot.summary.is_encrypted:
             return None, ""
-        problem = try_key(meant, self.archive, decoder=lambda: self.dependencies.decoder(self.target))
+        problem = try_key(snapshot, self.archive, decoder=lambda: self.dependencies.decoder(self.target))
         if problem is None:
             return None, "the snapshot can be decrypted on this machine"
         lacks_key = isinstance(problem, DecryptionFailed | IdentityMissing | RecipientInvalid | FileUnreadable)
         return problem if lacks_key else None, f"the snapshot cannot be read on this machine: {problem}"
 
     def plan(self, look: Look, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None) -> Plan:
-        """Return the plan of `chosen`, else of what `options` names or is recommended.
+        """Create a plan for `chosen`, which defaults to the method in `options` or else the recommended method.
 
-        Raises NothingPossible, and what `check_encryption` does.
+        Raises NothingPossible if the method cannot be used. Errors from `check_encryption` propagate.
         """
         author = PlanAuthor(self.by, __version__, self.context)
         find_lost = partial(self._find_lost, put_back=options.put_back)
-        made = plan_recovery(
+        plan = plan_recovery(
             look.survey, look.candidates, author=author, chosen=chosen, options=options, find_lost=find_lost
         )
-        if options.put_back and not any(step.kind == "replace-files" for step in made.steps):
+        if options.put_back and not any(step.kind == "replace-files" for step in plan.steps):
             raise UsageError(
                 "--put-back has no effect because the plan does not overwrite any companion files",
                 subject=f"--put-back {' --put-back '.join(options.put_back)}",
                 next_step="Remove --put-back. It is only needed to overwrite files that differ from the snapshot. "
                 "Missing files are restored automatically.",
             )
-        self.check_encryption(made)
-        return self._with_surroundings(made, look.survey)
+        self.check_encryption(plan)
+        return self._with_surroundings(plan, look.survey)
 
-    def _with_surroundings(self, plan: Plan, survey: Survey) -> Plan:
-        """Add where the snapshot that the plan restores does not fit the nodes and logins of today.
+    def _with_surroundings(self, plan: Plan, result: Survey) -> Plan:
+        """Add the differences between the snapshot's environment and the current environment to a plan.
 
-        Where the data comes from members, the nodes are compared with the newest snapshot that has files of theirs.
+        If the plan recovers the data from a member, the nodes are compared with the newest snapshot that contains their
+        companion files.
         """
-        found = survey.catalogue.value.snapshots if survey.catalogue.value else ()
-        meant = next((each for each in found if str(each.id) == plan.facts.snapshot_id), None)
-        restores = meant is not None
+        snapshots = result.catalogue.value.snapshots if result.catalogue.value else ()
+        snapshot = next((stored for stored in snapshots if str(stored.id) == plan.facts.snapshot_id), None)
+        restores = snapshot is not None
         if plan.way in (Way.REBUILD, Way.REPLACE):
-            meant = snapshot_with_companions(survey, plan.chosen) or next(reversed(found), None)
-        if meant is None or self.store is None:
+            snapshot = snapshot_with_companions(result, plan.chosen) or next(reversed(snapshots), None)
+        if snapshot is None or self.store is None:
             return plan
         differences = self.dependencies.find_differences(
-            meant,
+            snapshot,
             self.target,
             self.archive,
             control_plane=self.control_plane,
             restores=restores,
             put_back={step.node: tuple(step.files) for step in plan.steps if isinstance(step, ReplaceFiles)},
         )
-        unseen = [m.node for m in survey.assessment.members if m.node and m.node_state.value is None]
-        by_hand = compare_by_hand(meant.manifest.expects, unseen, snapshot_id=str(meant.id))
-        return plan.model_copy(update={"surroundings": differences, "afterwards": (*by_hand, *plan.afterwards)})
+        uninspected_nodes = [
+            member.node for member in result.assessment.members if member.node and member.node_state.value is None
+        ]
+        manual_checks = compare_by_hand(snapshot.manifest.expects, uninspected_nodes, snapshot_id=str(snapshot.id))
+        return plan.model_copy(update={"surroundings": differences, "afterwards": (*manual_checks, *plan.afterwards)})
 
     def check_encryption(self, plan: Plan) -> None:
-        """Raise ConfigError, FileUnreadable, RecipientInvalid now where the plan's snapshots could not be encrypted."""
+        """Check in advance that the snapshots taken during the recovery can be encrypted.
+
+        Raises ConfigError, FileUnreadable or RecipientInvalid if the recipients are missing or unusable.
+        """
         if not self._takes_snapshot(plan):
             return
         encryption = self.with_recipients_for(plan).target.need_recipients()
         ensure_configured(self.dependencies.encoder(self.target, encryption))
-        own = {*self.target.encryption.recipients, *self.dependencies.known_keys(encryption).recipients}
-        if from_store := [recipient for recipient in encryption.recipients if recipient not in own]:
+        user_recipients = {*self.target.encryption.recipients, *self.dependencies.known_keys(encryption).recipients}
+        if from_store := [recipient for recipient in encryption.recipients if recipient not in user_recipients]:
             self.note(
                 "note: no recipient (public key) is configured, so new snapshots will be encrypted to the same "
                 f"public key as an earlier snapshot ({plain(', '.join(from_store))}). If this key is not yours, "
@@ -374,7 +397,7 @@ class Session:
             )
 
     def with_recipients_for(self, plan: Plan) -> Self:
-        """Return the session with recipients for the plan's snapshots, derived if none is configured."""
+        """Return a session that can encrypt the plan's snapshots, deriving the recipients if none is configured."""
         encryption = self.target.encryption
         is_configured = not encryption.enabled or encryption.recipients or encryption.recipients_files
         if is_configured or self.store is None or not self._takes_snapshot(plan):
@@ -392,14 +415,15 @@ class Session:
         return not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps)
 
     def _find_lost(self, snapshot: Snapshot, *, put_back: Sequence[str] = ()) -> LostFiles:
-        """Return which of a snapshot's companions the nodes lack, and whether they can be opened here.
+        """Find the companion files that are missing from the nodes, and check whether the snapshot can supply them.
 
-        `put_back`: files that are there and are to be replaced; then what keeps the companions closed is raised.
+        `put_back` lists existing files to overwrite. If it is not empty, a failure to read the snapshot's companion
+        files raises an error.
         """
         if self.control_plane is None or self.store is None:
             return NOTHING_LOST
-        lacking = find_missing_companions(self.control_plane, snapshot.manifest.companions, deadline=_FILE_SECONDS)
-        if not lacking and not put_back:
+        missing = find_missing_companions(self.control_plane, snapshot.manifest.companions, deadline=_FILE_SECONDS)
+        if not missing and not put_back:
             return NOTHING_LOST
         facts = snapshot.manifest.companions
         replaced: Mapping[str, Mapping[str, str]] = {}
@@ -412,32 +436,39 @@ class Session:
         except EtcdDrError:
             if put_back:
                 raise
-            facts = None  # the files are left to the user, and the plan says so
-        return LostFiles(lacking, can_be_opened=facts is not None, replaced=replaced, snapshot_id=str(snapshot.id))
+            facts = None  # the plan will instruct the user to restore the files manually
+        return LostFiles(missing, can_be_opened=facts is not None, replaced=replaced, snapshot_id=str(snapshot.id))
 
     def facts_now(self, plan: Plan) -> PlanFacts:
-        """Return the plan's facts as they are now."""
-        return facts_for(plan, self._survey(plan.statements, lambda found: found.trusting(plan.trusted_unsigned)))
+        """Assess the cluster again, and return the current values of the facts that the plan depends on."""
+        return facts_for(
+            plan, self._survey(plan.statements, lambda catalogue: catalogue.trusting(plan.trusted_unsigned))
+        )
 
     def need_nodes(self, plan: Plan) -> None:
-        """Raise ConfigError where a plan drives nodes that no configuration describes here."""
+        """Raise ConfigError if the plan has steps that run on nodes, but no nodes are configured."""
         if plan.driven_nodes and self.target.talos is None:
             self.target.need_control_plane()
 
     def ports(
         self, *, trust_unsigned: Sequence[str] = (), ask_for_hands: Callable[[ByHand], bool] | None = None
     ) -> RecoveryPorts:
-        """Return what carries recoveries out. `trust_unsigned` are those that a person vouches for, by their whole ids.
-        `ask_for_hands` as in RecoveryPorts."""
-        ports = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
-        return replace(ports, ask_for_hands=ask_for_hands)
+        """Return the dependencies for running, resuming or aborting a recovery.
+
+        `trust_unsigned` lists the full IDs of recoveries to accept without a trusted signature. `confirm_manual_step`
+        prompts the user to perform a manual step.
+        """
+        dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
+        return replace(dependencies, ask_for_hands=ask_for_hands)
 
     def journal(self) -> JournalStore:
-        """Return where this cluster's recoveries are kept."""
+        """Return the journal of the cluster's recoveries, opened for reading."""
         return self.dependencies.journal(self)
 
     def _survey(
-        self, statements: Mapping[str, Statement], trusting: Callable[[Catalogue], Catalogue] = lambda found: found
+        self,
+        statements: Mapping[str, Statement],
+        apply_trust: Callable[[Catalogue], Catalogue] = lambda catalogue: catalogue,
     ) -> Survey:
-        ports = self.dependencies.for_assessment(self)
-        return assess_cluster(ports, self.layout, statements=statements, trusting=trusting)
+        dependencies = self.dependencies.for_assessment(self)
+        return assess_cluster(dependencies, self.layout, statements=statements, trusting=apply_trust)

@@ -1,8 +1,9 @@
-"""What a step of a recovery works with: its plan, what it talks to, what earlier steps found out, and how it waits.
+"""The state that recovery steps share: the plan, the dependencies, the timeouts and the results of earlier steps.
 
-- Steps of one phase run side by side, so what others have done is read from the journal each time it is needed.
-- Deadlines of what moves data grow with the data: none is a hidden limit of size.
-- An election cuts calls off whether they were done or not: what is tried again looks first at what is left to do.
+- The steps of a phase run concurrently, so the results of other steps are always read from the journal.
+- Transfer timeouts grow with the amount of data, so that they do not limit the database size.
+- A leader election can interrupt a request that has already taken effect. A retried action must first check the current
+  state.
 """
 
 from __future__ import annotations
@@ -48,7 +49,11 @@ from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
 
 _GIB = 1 << 30
 _SETTLING_SECONDS = 30.0
-"""An election is over in a few; etcd refuses changes until all members were connected for 5 (server.go, HealthInterval)."""
+"""The default time limit for retries.
+
+An election takes a few seconds, and etcd rejects membership changes until all members have been connected for 5 seconds
+(HealthInterval in server.go).
+"""
 
 Answer = TypeVar("Answer")
 
@@ -65,65 +70,66 @@ class RecoveryStepDependencies(TakeSnapshotDependencies, StoreCheckDependencies,
 
 @dataclass(frozen=True, slots=True)
 class RecoveryLimits:
-    """Deadlines in seconds."""
+    """The timeouts, in seconds, and the concurrency limit of a recovery."""
 
     call_deadline: float = 5.0
-    """One small question to a member."""
+    """The timeout for a small read request to a member."""
     change_deadline: float = 30.0
-    """One change of the cluster: a member, an alarm, a key."""
+    """The timeout for changing a member, an alarm or a key."""
     node_deadline: float = 120.0
-    """One small thing done to a node: fence, stop, start, rename."""
+    """The timeout for a short node operation, such as fencing, stopping or starting etcd, or renaming a file."""
     reboot_deadline: float = 1200.0
-    """From the reset or reboot of a Talos node until it answers again."""
+    """How long to wait for a Talos node to respond after a reset or reboot."""
     stall_deadline: float = 60.0
-    """The longest silence while a Talos node sends a file."""
+    """How long a download from a Talos node may go without receiving data."""
     look_again_seconds: float = 0.25
-    """Between two looks at something that is waited for."""
     parallel_steps: int = 8
-    """How many steps of a phase are carried out at once."""
+    """The maximum number of steps in a phase that run concurrently."""
     snapshot: SnapshotLimits = field(default_factory=SnapshotLimits)
 
     def defragment_deadline(self, size_bytes: int) -> float:
-        """Return the limit for rewriting a database of this size."""
+        """Return the timeout for defragmenting a database of the given size."""
         return self.change_deadline + 120.0 * (1 + size_bytes / _GIB)
 
     def copy_deadline(self, count_bytes: int = 8 * _GIB) -> float:
-        """Return the limit for moving so many bytes to or from a node: 10 minutes, and 10 more for each GiB."""
+        """Return the timeout for a transfer to or from a node: 10 minutes, plus 10 minutes per GiB."""
         return 600.0 * (1 + count_bytes / _GIB)
 
 
 TALOS_LIMITS = RecoveryLimits(call_deadline=10.0, look_again_seconds=1.0)
-"""What a healthy Talos node was seen to need, with a margin."""
+"""The minimum timeouts on Talos, based on measurements of a healthy node plus a margin."""
 
 
 def patient_talos_limits(*, asked_seconds: float, reboot_seconds: float, snapshot: SnapshotLimits) -> RecoveryLimits:
-    """Return how long a recovery waits on Talos: as configured, and never less than what a healthy node was seen to need.
+    """Return the recovery timeouts for Talos. Configured request timeouts are raised to at least `TALOS_LIMITS`.
 
-    What is left out are Talos' own times (a promotion, a join), which no configuration of ours changes.
+    These timeouts do not cover operations that Talos times itself, such as joining or promoting a member.
     """
-    least = TALOS_LIMITS
+    minimum = TALOS_LIMITS
     return replace(
-        least,
-        call_deadline=max(least.call_deadline, asked_seconds),
-        change_deadline=max(least.change_deadline, 3 * asked_seconds),
+        minimum,
+        call_deadline=max(minimum.call_deadline, asked_seconds),
+        change_deadline=max(minimum.change_deadline, 3 * asked_seconds),
         reboot_deadline=reboot_seconds,
-        stall_deadline=max(least.stall_deadline, snapshot.stall_deadline),
+        stall_deadline=max(minimum.stall_deadline, snapshot.stall_deadline),
         snapshot=snapshot,
     )
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPorts:
-    """Everything that carrying out a recovery talks to, beside the `tools` of the cluster.
+    """The external systems that a running recovery uses.
 
-    - `has_store`: one is configured, and snapshots are read from there. `without_store`: nothing is written to it, so no
-      other recovery is kept out, and none can resume this one elsewhere.
-    - The nodes are driven by `control_plane`, or else by `talos`. `etcd` is etcd's own API, which may be configured beside
-      Talos, too; None: it is not.
-    - `kubernetes` opens a connection to the kube-apiserver of a node; None: Kubernetes is not asked.
-    - `volumes` opens the way to the volumes of a StatefulSet; None: the members are no pods.
-    - `ask_for_hands` shows a step that is done by hand, and returns whether a person says that it is done; None: nobody can
-      be asked.
+    Attributes:
+        etcd: The etcd API, which is optional on Talos.
+        control_plane: Controls the nodes, unless `talos` does.
+        kubernetes: Connects to a node's kube-apiserver. If it is None, Kubernetes is not queried.
+        volumes: Opens the StatefulSet's volumes. It is None unless the members run in pods.
+        confirm_manual_step: Shows a manual step and returns whether the user has completed it. It is None if the
+            recovery is not interactive.
+        has_store: Whether a store is configured for reading snapshots.
+        without_store: Disables writes to the store. The recovery then cannot lock out other recoveries, and cannot be
+            resumed from another machine.
     """
 
     tools: RecoveryStepDependencies
@@ -146,24 +152,24 @@ class RecoveryPorts:
 
     @property
     def connector(self) -> EtcdConnector:
-        """Leads to the members, on Talos through its API."""
+        """The connector to the members. On Talos, it uses the machine API."""
         return self.tools.connector if self.talos is not None or self.etcd is None else self.etcd
 
     @property
     def shared_archive(self) -> Archive | None:
-        """Where lock, marker and fresh snapshots are written, if they are anywhere."""
+        """The archive for the lock, the cluster marker and new snapshots, or None if nothing is written to a store."""
         return self.tools.archive if self.has_store and not self.without_store else None
 
 
 class NotYet(Exception):
-    """What is waited for is not there yet. The text says what is missing."""
+    """Raised to make `RecoveryExecution.retry` try again. The message describes the unmet condition."""
 
 
 class OnceForAll:
-    """Lets one step restore the database of a new cluster, and proves each distinct content once.
+    """Shares the work of restoring and verifying the database among concurrent steps.
 
-    All members begin with equal databases, and their steps run side by side: a restore and a proof for each of them
-    would be most of the work of a recovery. A proof that failed is tried again.
+    All members of a new cluster start with identical databases. Restoring and verifying each one separately would take
+    most of the recovery time. Failed verifications are not cached.
     """
 
     def __init__(self) -> None:
@@ -174,10 +180,10 @@ class OnceForAll:
         self._has_failed = False
 
     def restore(self, restore: Callable[[Path | None], Path]) -> None:
-        """Call `restore`, which returns its database: the first one with None, the others later with what that returned.
+        """Call `restore` with the path of the first restored database, or with None if this is the first call.
 
-        Where the first one failed the others raise Cancelled: the reason is told once, and the next run restores
-        again.
+        `restore` must return the path of its database. Later callers wait for the first one, and raise Cancelled if it
+        failed, so that the cause is reported only once. The next run tries the restore again.
         """
         with self._turn:
             if self._has_failed:
@@ -192,24 +198,27 @@ class OnceForAll:
         restore(self._restored)
 
     def facts(self, path: Path, place: WorkPlace, prove: Callable[[], Facts]) -> Facts:
-        """Return what was found out about a file with these very bytes; the first to ask proves it, others wait."""
-        looked_at = 0
+        """Verify a file, or return the cached result for a file with identical content.
+
+        Other callers wait while a verification is running.
+        """
+        compared_count = 0
         while True:
             with self._mutex:
-                unseen = self._proven[looked_at:]
-                if not unseen:
-                    found = prove()
-                    self._proven.append((path, found))
-                    return dict(found)
-            for other, facts in unseen:  # several compare side by side
+                candidates = self._proven[compared_count:]
+                if not candidates:
+                    result = prove()
+                    self._proven.append((path, result))
+                    return dict(result)
+            for other, facts in candidates:  # outside the lock, so that steps can compare files concurrently
                 if place.is_same(path, other):
                     return dict(facts)
-            looked_at += len(unseen)
+            compared_count += len(candidates)
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """One run of one plan, with its directory on this machine."""
+    """A single run of a recovery plan, with its local working directory."""
 
     plan: Plan
     ports: RecoveryPorts
@@ -222,7 +231,7 @@ class Work:
         return self.plan.recovery_id
 
     def archive(self) -> Archive:
-        """Return where the cluster's snapshots are kept. Raises RecoveryError where this recovery goes without a store."""
+        """Return the cluster's snapshot archive. Raises RecoveryError if the recovery has no store."""
         if not self.ports.has_store:
             raise RecoveryError(
                 "this step requires the store, but the recovery is running without a store", subject=self.recovery_id
@@ -238,18 +247,21 @@ class Work:
         return self.ports.limits
 
     def facts_of(self, *kinds: str, node: str = "", member: str = "") -> Facts | None:
-        """Return what the last step of these kinds found out that was done and not undone; None: there is none."""
+        """Return the results of the last completed step of the given kinds, or None if there is no such step.
+
+        Steps that were undone are ignored.
+        """
         progress = self.recorder.progress
         for step in reversed(self.plan.steps):
-            is_meant = node in ("", step.node) and member in ("", getattr(step, "member", ""))
-            if step.kind in kinds and is_meant and step.id in progress.done:
+            matches = node in ("", step.node) and member in ("", getattr(step, "member", ""))
+            if step.kind in kinds and matches and step.id in progress.done:
                 return progress.facts.get(step.id, {})
         return None
 
-    # The nodes and the members
+    # Nodes and members
 
     def node(self, name: str) -> Node:
-        """Return the node of that name. Raises UsageError where the configuration has none."""
+        """Return the node with the given name. Raises UsageError if it is not configured."""
         nodes = self.ports.control_plane.nodes if self.ports.control_plane is not None else ()
         for node in nodes:
             if node.name == name:
@@ -264,7 +276,7 @@ class Work:
 
     @contextmanager
     def talos(self, name: str) -> Iterator[TalosActor]:
-        """Lend a connection to a Talos node; nothing is asked yet. Raises UsageError where Talos is not configured."""
+        """Yield a lazy connection to a Talos node. Raises UsageError if Talos is not configured."""
         if self.ports.talos is None:
             raise UsageError(
                 "the plan is for Talos, but the configuration does not specify how to connect to Talos",
@@ -282,7 +294,7 @@ class Work:
 
     @contextmanager
     def admin(self, endpoint: str) -> Iterator[EtcdAdmin]:
-        """Lend a connection that may change the cluster. Raises UsageError where etcd's API is not configured."""
+        """Yield a connection that can modify the cluster. Raises UsageError if the etcd API is not configured."""
         if self.ports.etcd is None:
             raise UsageError(
                 "this step requires the etcd API, but no etcd client certificates are configured",
@@ -294,7 +306,7 @@ class Work:
             yield connection
 
     def through_etcd(self) -> Work | None:
-        """Return this run with etcd's own API as the way to the members; None where it is not configured beside Talos."""
+        """Return an execution that reaches the members through the etcd API, or None if only Talos is configured."""
         if self.ports.talos is None:
             return self
         if self.ports.etcd is None:
@@ -303,27 +315,29 @@ class Work:
 
     @property
     def cluster_id(self) -> int | None:
-        """The etcd cluster that this recovery is of: the one that it makes, else the one that it found."""
+        """The ID of the cluster that the recovery creates, or of the existing cluster if it creates none."""
         if platform_named(self.plan.platform).has_machine_api:
-            return None  # Talos does not tell etcd's
-        if self.plan.way is Way.RESERVE:  # the one that it found may have begun anew, under another id
+            return None  # Talos does not report etcd's cluster ID
+        if self.plan.way is Way.RESERVE:  # The assessed cluster may have been bootstrapped again with a different ID.
             return parse_id_text(str((self.facts_of("await-cluster") or {}).get("cluster_id") or ""))
         expected = self.plan.expected
         return parse_id_text(expected.cluster_id if expected is not None else self.plan.facts.cluster_id)
 
-    # Waiting, files, and events
+    # Retries, files and events
 
     def retry(
         self, act: Callable[[], Answer], *, refusals: Container[str] = (), seconds: float = _SETTLING_SECONDS
     ) -> Answer:
-        """Act, and again after `NotYet`, while members do not answer, or while etcd refuses for one of these reasons.
+        """Call `action` until it succeeds, for up to `seconds` after the first failure.
 
-        Talos passes etcd's refusals on without their reason, so there every one is tried again. `seconds` run from the
-        first failure, however long it took to come about. Raises MemberTimeout with the last problem, Cancelled, and at
-        once AccessDenied, TlsRefused and whatever is no EtcdError.
+        The action is retried if it raises `ConditionNotMet`, if a member does not respond, or if etcd rejects it for
+        one of the `retryable_reasons`. Talos does not forward the reason, so every rejection is retried on Talos.
+
+        Raises MemberTimeout with the last problem if the time runs out. AccessDenied, TlsRefused and errors other than
+        EtcdError propagate immediately.
         """
         clock = self.context.clock
-        ends_at = float("inf")
+        deadline = float("inf")
         while True:
             try:
                 return act()
@@ -332,13 +346,13 @@ class Work:
             except NotYet as missing:
                 problem = str(missing)
             except EtcdError as error:
-                is_unanswered = isinstance(error, MemberTimeout | MemberUnreachable) or self.ports.talos is not None
-                if not is_unanswered and error.context.get("reason") not in refusals:
+                is_transient = isinstance(error, MemberTimeout | MemberUnreachable) or self.ports.talos is not None
+                if not is_transient and error.context.get("reason") not in refusals:
                     raise
                 problem = f"{error.subject}: {error.message}" if error.subject else error.message
-            ends_at = min(ends_at, clock.monotonic() + seconds)
-            if clock.monotonic() >= ends_at:
-                look = (
+            deadline = min(deadline, clock.monotonic() + seconds)
+            if clock.monotonic() >= deadline:
+                next_step = (
                     hint("Check the members:", ShellCommand("etcd-dr health"))
                     if self.ports.talos is None
                     else hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
@@ -346,33 +360,33 @@ class Work:
                 raise MemberTimeout(
                     f"{problem} (waited {seconds:.0f} s)",
                     subject=self.plan.cluster,
-                    next_step=(look),
+                    next_step=next_step,
                     context={"reason": "deadline"},
                 )
             self.ports.pause(self.limits.look_again_seconds)
 
     def new_file(self, path: Path) -> AbstractContextManager[PartFile]:
-        """Lend a file that gets its name when it is whole, and is removed when anything is raised."""
+        """Open a temporary file that is renamed to `path` on success and removed on failure."""
         return whole_file(self.ports.tools.files, path, overwrite=True)
 
     def save(self, path: Path, send: Callable[[Callable[[bytes], object]], object]) -> tuple[Digest, int]:
-        """Let `send` push blocks into a new file, and return its digest and size."""
+        """Write the blocks that `send` produces to a new file, and return the file's digest and size."""
         sha256 = hashlib.sha256()
         count_bytes = 0
         with self.new_file(path) as part:
 
-            def take(block: bytes) -> None:
+            def write(block: bytes) -> None:
                 nonlocal count_bytes
                 sha256.update(block)
                 part.write(block)
                 count_bytes += len(block)
                 self.context.progress.advance(len(block))
 
-            send(take)
+            send(write)
         return Digest.of_sha256(sha256.digest()), count_bytes
 
     def warn(self, event: str, *, node: str, error: EtcdDrError) -> None:
-        """Report something that this recovery can do without."""
+        """Log a warning about an error that does not stop the recovery."""
         self.context.events.emit(
             event,
             level="warning",

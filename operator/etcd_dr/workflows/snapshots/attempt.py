@@ -1,10 +1,10 @@
-"""Try to get one whole, intact snapshot from one member into the store, without making it exist yet.
+"""Streams a snapshot from one member to the store and verifies it, without committing it.
 
-- Two threads work on it. One receives, hashes and writes the scratch file, and then proves on it; the other one reads
-  behind it, encodes, uploads and reads back. So the proofs overlap with the rest of the upload.
-- Whatever fails, on either side: the stream is left, the other thread is stopped, the upload is aborted or its object
-  removed, and the scratch file is gone.
-- A process does one piece of heavy work on a member at a time (`MemberGuard`).
+- One thread receives and hashes the data, writes it to a scratch file and verifies that file. A second thread follows
+  it to encode, upload and read back the data, so verification overlaps with the upload.
+- If either thread fails, the stream is closed, the other thread is stopped, and the upload and the scratch file are
+  removed.
+- A process runs only one expensive operation on a member at a time (`MemberGuard`).
 """
 
 from __future__ import annotations
@@ -61,10 +61,10 @@ class AttemptDependencies(Protocol):
 
 
 class MemberGuard:
-    """Remembers what this process does with each member. One for the whole process; safe from any thread.
+    """Prevents concurrent expensive operations on a member. All threads of a process share one instance.
 
-    A snapshot stream that stands still while Defragment runs on its member freezes that member wholly, reads included
-    (etcd's backend.go: defrag holds the locks while bbolt waits for the stream's read transaction).
+    If a snapshot stream stalls during a defragmentation, the member freezes completely, even for reads. The
+    defragmentation holds the locks while bbolt waits for the stream's read transaction (backend.go in etcd).
     """
 
     def __init__(self) -> None:
@@ -73,7 +73,10 @@ class MemberGuard:
 
     @contextmanager
     def hold(self, cluster_id: int, member_id: int, *, work: str, subject: str) -> Iterator[None]:
-        """Hold a member for `work` (one word, for the message to others). Raises Busy when it is held already."""
+        """Reserve a member for an operation.
+
+        Raises Busy, which names the other operation, if it is already reserved.
+        """
         key = (cluster_id, member_id)
         with self._mutex:
             other = self._held.get(key)
@@ -93,13 +96,15 @@ class MemberGuard:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotHooks:
-    """Who is asked or shown something while a snapshot is taken.
+    """Optional callbacks that run while a snapshot is taken.
 
-    `look_into` is shown the plain file as soon as it is proven, while the rest of it is stored: it only reads, and what it
-    raises ends the attempt. `looks_first`: nothing is stored before.
-    `keep_copy` is shown the plain file, whole and proven, before it is removed: it may give it a second name.
-    `confirm` is asked when everything but the manifest is stored; Busy and Cancelled from it give the snapshot up.
-    `changes` has digests of the log of changes, which is compared with the plain file.
+    Attributes:
+        inspect: Receives the unencrypted file after verification, while the upload continues. It must not modify the
+            file. An exception aborts the attempt.
+        inspects_before_upload: Delays the upload until `inspect` has returned.
+        keep_copy: Receives the verified file just before its removal, and may create a hard link to it.
+        confirm: Runs when everything except the manifest is stored. Raising Busy or Cancelled discards the snapshot.
+        changes: Digests of the change log to compare with the file.
     """
 
     look_into: Callable[[Path], object] | None = None
@@ -113,12 +118,13 @@ NO_HOOKS = SnapshotHooks()
 
 
 class BlockRelay:
-    """Hands blocks from the thread that receives to the one that stores, through the scratch file.
+    """Passes blocks from the receiving thread to the uploading thread through the scratch file.
 
-    That file has to be written anyway; as the queue between the two it has no bound, so that a slow store never holds
-    up the stream: an open stream pins a read transaction, and the database grows meanwhile. Memory stays flat, one
-    block on each side. The writer ends with `finish` or `abandon`; without either the reader waits for ever. One that is
-    `held` gives nothing before `release`.
+    The file acts as an unbounded queue, so a slow store never delays the stream. This matters because an open stream
+    pins a read transaction, which makes the member's database grow. Each thread keeps one block in memory.
+
+    The writer must call `finish` or `abandon`, or the reader blocks forever. If `paused` is set, the reader receives
+    nothing until `release` is called.
     """
 
     def __init__(self, scratch: ScratchFile, *, held: bool = False) -> None:
@@ -130,26 +136,26 @@ class BlockRelay:
         self._is_abandoned = False
 
     def append(self, block: bytes | bytearray | memoryview) -> None:
-        """Write a block and let the reader have it. Raises LocalStorageFull."""
+        """Write a block and make it available to the reader. Raises LocalStorageFull if it does not fit."""
         self._scratch.append(block)
         with self._changed:
             self._written += len(block)
             self._changed.notify()
 
     def finish(self) -> None:
-        """Say that everything was appended."""
+        """Signal that all blocks have been appended."""
         with self._changed:
             self._is_whole = True
             self._changed.notify()
 
     def release(self) -> None:
-        """Let the reader begin."""
+        """Allow a paused reader to start."""
         with self._changed:
             self._is_held = False
             self._changed.notify()
 
     def abandon(self) -> None:
-        """Make the reader stop with Cancelled at its next block, also after `finish`. Safe to call twice."""
+        """Make the reader raise Cancelled at its next block, even after `finish`. This method is idempotent."""
         with self._changed:
             self._is_abandoned = True
             self._changed.notify()
@@ -162,7 +168,7 @@ class BlockRelay:
             yield block
 
     def _wait_for(self, offset: int) -> int:
-        """Return how many bytes there are from `offset` on; 0 only at the end."""
+        """Wait for data after `offset`, and return the number of available bytes, or 0 at the end of the stream."""
         with self._changed:
             self._changed.wait_for(
                 lambda: self._is_abandoned or (not self._is_held and (self._written > offset or self._is_whole))
@@ -174,7 +180,7 @@ class BlockRelay:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A snapshot that is stored and checked, and does not exist yet. `source` sent it."""
+    """A snapshot that has been uploaded and verified, but not yet committed."""
 
     source: RankedMember
     snapshot_id: SnapshotId
@@ -188,7 +194,7 @@ class Received:
 
 @dataclass(slots=True)
 class Attempt:
-    """One attempt at one member."""
+    """An attempt to take a snapshot from one member."""
 
     ports: AttemptDependencies
     hooks: SnapshotHooks
@@ -199,7 +205,7 @@ class Attempt:
     _early: Future[LiveHash] | None = None
 
     def carry_out(self) -> Received:
-        """Return the stored and proven bytes, or raise with nothing left behind."""
+        """Receive, upload and verify the snapshot. On failure, remove any data that was written."""
         status = self.candidate.status
         endpoint = self.candidate.observed.endpoint
         with (
@@ -212,14 +218,14 @@ class Attempt:
             return received
 
     def _store_and_prove(self, scratch: ScratchFile) -> Received:
-        ports = self.ports
+        dependencies = self.ports
         relay = BlockRelay(scratch, held=self.hooks.looks_first)
-        key = ports.archive.layout.data(self.snapshot_id)
-        storing = StoreStream(ports.archive, key, encoder=ports.encoder)
+        key = dependencies.archive.layout.data(self.snapshot_id)
+        upload = StoreStream(dependencies.archive, key, encoder=dependencies.encoder)
         is_done = False
-        with ThreadPoolExecutor(3, thread_name_prefix="snapshot") as pool:  # one of them asks an early witness
-            stored = pool.submit(storing.run, relay)
-            pool.submit(import_module, "etcd_dr.boltdb.examination")  # numpy loads while the member sends
+        with ThreadPoolExecutor(3, thread_name_prefix="snapshot") as pool:  # one worker requests the early hash
+            stored = pool.submit(upload.run, relay)
+            pool.submit(import_module, "etcd_dr.boltdb.examination")  # load numpy during the transfer
             try:
                 checked = self._receive(relay, pool, stored)
                 file = PlainFile(scratch.path, checked.plain_digest, ProofOrigin.SCRATCH)
@@ -234,19 +240,22 @@ class Attempt:
             finally:
                 if not is_done:
                     relay.abandon()
-                    if ports.context.cancellation.is_cancelled:
-                        self.live.hang_up()  # an early witness may be computing its hash for a long time
+                    if dependencies.context.cancellation.is_cancelled:
+                        self.live.hang_up()  # the early hash request can take a long time
                     wait([stored])
-                    if storing.may_be_visible:
+                    if upload.may_be_visible:
                         self._discard(key)
-        proofs = (copy.answer.as_proof(at=ports.context.clock.now(), plain_digest=checked.plain_digest), intact)
+        verifications = (
+            copy.answer.as_proof(at=dependencies.context.clock.now(), plain_digest=checked.plain_digest),
+            intact,
+        )
         return Received(
             source=self.candidate,
             snapshot_id=self.snapshot_id,
             checked=checked,
             stored=copy,
             status=status,
-            proofs=(*proofs, consistent) if consistent else proofs,
+            proofs=(*verifications, consistent) if consistent else verifications,
             phases=tuple(self._phases),
             changes=changes,
         )
@@ -271,7 +280,7 @@ class Attempt:
 
         def write(block: bytes) -> None:
             if stored.done():
-                stored.result()  # raises what ended the storing thread before its time
+                stored.result()  # raises the error that stopped the upload
             relay.append(block)
 
         with self.ports.context.phase("receiving", total_bytes=database_bytes, among=self._phases) as phase:
@@ -305,10 +314,11 @@ class Attempt:
         return connection.status(deadline=deadline)
 
     def _begin_early(self, pool: ThreadPoolExecutor, revision: int) -> None:
-        """Ask a witness while the stream runs, at a revision that the file is sure to hold.
+        """Request a member's hash during the transfer, at a revision that the snapshot is certain to contain.
 
-        The member's state is fixed now, and every compaction it holds has been applied by a witness that catches up
-        first. So the answer stays comparable however soon the members compact past the snapshot.
+        The snapshot's content is fixed at this point. The queried member catches up first, so it has applied every
+        compaction in the snapshot. Its hash stays comparable even if the cluster compacts past the snapshot soon
+        afterward.
         """
         witness = self._early_witness()
         limits = self.ports.limits
@@ -324,11 +334,11 @@ class Attempt:
             )
 
     def _early_witness(self) -> ObservedMember | None:
-        """Return who is asked while the stream runs: another follower where there is one, the source if it is alone."""
+        """Choose the member to hash during the transfer: preferably another follower, or the source if it is alone."""
         limits = self.ports.limits
         source = self.candidate.status
         if not limits.hash_live_members or limits.hashed_by == "copy":
-            return None  # a copy made after the snapshot answers for the snapshot's revision anyway
+            return None  # a copy taken later can still be hashed at the snapshot's revision
         if source.via_proxy:
             return None  # the proxy may have reported the revision of a member other than the source
         witnesses = choose_witnesses(
@@ -344,11 +354,13 @@ class Attempt:
 
     def _examine(self, file: PlainFile) -> tuple[Proof, DatabaseStatus]:
         with self.ports.context.phase("examining", among=self._phases):
-            proof, status = prove_intact(file, trailer_verified=True, context=self.ports.context, with_usage=True)
+            verification, status = prove_intact(
+                file, trailer_verified=True, context=self.ports.context, with_usage=True
+            )
         if status is None:
             observed = self.candidate.observed
             raise SnapshotDamaged(
-                f"{observed.label} sent a complete snapshot, but {proof.detail}",
+                f"{observed.label} sent a complete snapshot, but {verification.detail}",
                 subject=observed.endpoint,
                 next_step=(
                     hint(
@@ -358,10 +370,10 @@ class Attempt:
                         ShellCommand("etcd-dr snapshot save --endpoint URL"),
                     )
                 ),
-                context={"member": observed.label, "findings": len(proof.findings)},
+                context={"member": observed.label, "findings": len(verification.findings)},
             )
         self.ports.context.raise_if_cancelled()
-        return proof, status
+        return verification, status
 
     def _compare(self, file: PlainFile, status: DatabaseStatus) -> Proof | None:
         if not self.ports.limits.hash_live_members:
@@ -380,7 +392,7 @@ class Attempt:
             )
 
     def _compare_changes(self, file: PlainFile, status: DatabaseStatus) -> ComparedChanges | None:
-        """Compare the log of changes with the file, which is sound whatever comes of it."""
+        """Compare the change log with the file. The snapshot remains valid regardless of the result."""
         if self.hooks.changes is None:
             return None
         with self.ports.context.phase("comparing", among=self._phases):

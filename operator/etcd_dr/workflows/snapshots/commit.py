@@ -1,20 +1,20 @@
-"""Make a snapshot exist: the small objects beside its data, and the manifest, which is the last one.
+"""Commits a snapshot by writing its metadata. The manifest is written last, and makes the snapshot visible.
 
-- What speaks against storing anything (recipients, their programs, the store's address and rights) is said before the
-  first byte of a database is read: reading one takes minutes, and loads the member.
-- Proofs that are known beforehand go before the manifest, so that a snapshot is never visible with less than is known of it.
-- The manifest is put if absent. Where the store cannot promise that, the manifest says so itself (`commit`).
-- A put whose answer was lost counts as done when the very same bytes are there.
-- Once the manifest was tried, nothing is removed: it may have arrived, and a manifest without its data would be worse
-  than data without a manifest, which the sweep finds. Only where the store has no room for it the data go, which would
-  fill it for a day; unless `confirm` has said yes, because then it is put once there is room.
+- Recipients, their programs and store access are checked before the database is read, because reading takes minutes and
+  puts load on the member.
+- Verification results are written before the manifest, so a snapshot never appears without them.
+- The manifest is written only if it does not exist. Its `commit` field records whether the store could guarantee that.
+- If the response to a write is lost, the write counts as successful if the store has identical bytes.
+- Nothing is removed after an attempt to write the manifest, because the write may have succeeded. A manifest without
+  data is worse than orphaned data, which is cleaned up later.
+- The exception is a full store, which orphaned data would keep full for a day. The data is then removed, unless
+  `confirm` has approved the snapshot. In that case, the manifest is written when space is available.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import asdict
 from typing import Protocol
 
 from etcd_dr.domain.cluster import Member, id_text
@@ -53,37 +53,41 @@ class StoreCheckDependencies(Protocol):
     def encoder(self) -> Encoder: ...
 
 
-def check_can_store(ports: StoreCheckDependencies) -> None:
-    """Raise what would keep a snapshot from being stored, as far as it shows without one.
+def check_can_store(dependencies: StoreCheckDependencies) -> None:
+    """Check that a snapshot could be encoded and stored, without taking one.
 
-    Credentials that may not write the store's probe may still write snapshots: then one is begun and given up again.
-    Where they may not delete either, its empty object stays, so this is for what a person asks for, and not for every
-    scheduled snapshot. Raises FileUnreadable, RecipientInvalid, ToolMissing, ToolFailed, StoreError.
+    Credentials that cannot write the store's probe object may still be able to write snapshots, so the fallback writes
+    and deletes an empty snapshot object. That object remains if deletion is denied, so do not call this function for
+    scheduled snapshots.
+
+    Raises FileUnreadable, RecipientInvalid, ToolMissing, ToolFailed or StoreError.
     """
-    ensure_configured(ports.encoder)
-    if not ports.archive.store.guarantees().can_write:
-        snapshot_id = SnapshotId.create(ports.context.clock.now(), ports.context.tokens.token())
-        ports.archive.store.put(ports.archive.layout.data(snapshot_id), b"", if_absent=True)
-        discard_folder(ports.archive, snapshot_id)
+    ensure_configured(dependencies.encoder)
+    if not dependencies.archive.store.guarantees().can_write:
+        snapshot_id = SnapshotId.create(dependencies.context.clock.now(), dependencies.context.tokens.token())
+        dependencies.archive.store.put(dependencies.archive.layout.data(snapshot_id), b"", if_absent=True)
+        discard_folder(dependencies.archive, snapshot_id)
 
 
 def commit_snapshot(
     archive: Archive,
     manifest: Manifest,
-    proofs: Sequence[Proof],
+    verifications: Sequence[Proof],
     *,
     confirm: Callable[[Manifest], object] | None = None,
 ) -> Snapshot:
-    """Make a snapshot whose data is stored visible with its proofs, and return it as readers find it who trust as we do.
+    """Write the verification results and the manifest of an uploaded snapshot, and return the snapshot.
 
-    `confirm` is asked when all else is stored, so that its yes takes one put and nothing more. Raises ObjectExists when
-    another manifest is in its place, and what `confirm` raises. When a proof cannot be written, or `confirm` says no
-    (Busy, Cancelled), the whole folder is removed.
+    `confirm` is called just before the manifest is written, so only one write follows its approval. The snapshot's
+    folder is removed if a verification result cannot be written, or if `confirm` raises Busy, Cancelled or StoreFull.
+    Raises ObjectExists if a different manifest already exists.
     """
     written = {}
     try:
-        for proof in proofs:
-            written[str(_append_proof(archive, manifest.snapshot_id, proof))] = proof.model_dump(mode="json")
+        for verification in verifications:
+            written[str(_append_proof(archive, manifest.snapshot_id, verification))] = verification.model_dump(
+                mode="json"
+            )
     except StoreError:
         discard_folder(archive, manifest.snapshot_id)
         raise
@@ -102,36 +106,41 @@ def commit_snapshot(
             discard_folder(archive, manifest.snapshot_id)
         raise
     signatures = archive.store.signatures
-    return Snapshot.of(manifest, tuple(proofs), vouching=signatures.trusts(signatures.own_key) or UNSIGNED)
+    return Snapshot.of(manifest, tuple(verifications), vouching=signatures.trusts(signatures.own_key) or UNSIGNED)
 
 
 def put_manifest(archive: Archive, manifest: Manifest) -> None:
-    """Make the snapshot exist, and known to those that follow. Doing it again changes nothing. Raises ObjectExists."""
+    """Write a manifest and register it so that later snapshots refer to it.
+
+    This function is idempotent. Raises ObjectExists if a different manifest already exists.
+    """
     signed = archive.write_once(archive.layout.manifest(manifest.snapshot_id), manifest)
     name_snapshot(archive, manifest, signed)
 
 
-def _append_proof(archive: Archive, snapshot_id: SnapshotId, proof: Proof) -> ProofName:
-    """Write one proof beside its snapshot, and return its name."""
-    name = ProofName(proof.level, proof.at, archive.context.tokens.token())
-    archive.write_once(f"{archive.layout.proofs(snapshot_id)}{name}", proof)
+def _append_proof(archive: Archive, snapshot_id: SnapshotId, verification: Proof) -> ProofName:
+    name = ProofName(verification.level, verification.at, archive.context.tokens.token())
+    archive.write_once(f"{archive.layout.proofs(snapshot_id)}{name}", verification)
     return name
 
 
-def record_proofs(archive: Archive, snapshot_id: SnapshotId, proofs: Sequence[Proof]) -> StoreError | None:
-    """Append those proofs that are conclusive. Return why the store would not have one: whoever did the work gets the
-    verdict, also where the store is read-only, full or gone by then."""
+def record_proofs(archive: Archive, snapshot_id: SnapshotId, verifications: Sequence[Proof]) -> StoreError | None:
+    """Store the conclusive verification results, and return the error if a write fails.
+
+    The error is returned instead of raised, so that the caller can report the results even if the store is read-only,
+    full or unreachable.
+    """
     try:
-        for proof in proofs:
-            if proof.result is not ProofResult.INCONCLUSIVE:
-                _append_proof(archive, snapshot_id, proof)
+        for verification in verifications:
+            if verification.result is not ProofResult.INCONCLUSIVE:
+                _append_proof(archive, snapshot_id, verification)
     except StoreError as error:
         return error
     return None
 
 
 def discard_folder(archive: Archive, snapshot_id: SnapshotId) -> None:
-    """Remove what there is of a snapshot that never got a manifest. What cannot be removed is left for the sweep."""
+    """Delete the objects of an uncommitted snapshot. Objects that cannot be deleted are left for a later cleanup."""
     with suppress(StoreError):
         for stored in list(archive.store.list(archive.layout.folder(snapshot_id))):
             archive.store.delete(stored.key)
@@ -140,16 +149,22 @@ def discard_folder(archive: Archive, snapshot_id: SnapshotId) -> None:
 def database_facts(
     status: DatabaseStatus, *, size_bytes: int, misrecorded: Iterable[MisrecordedMember] = ()
 ) -> DatabaseFacts:
-    """Return the facts of an examined database. `size_bytes` is the plain file's, trailer included; `misrecorded` are
-    the members that its own list is wrong about.
+    """Convert a database status to the `database` section of a manifest.
 
-    The revision is the one that etcd has after loading the file: a compaction may have removed the last record.
+    `size_bytes` is the size of the unencrypted file, including its checksum. `misrecorded` lists the members that the
+    database records incorrectly. The revision is the one that etcd reports after loading the file, which can be higher
+    than the last record after a compaction.
     """
+    hash_kv = None
+    if status.hash_kv is not None:
+        hash_kv = StoredHashKv(
+            hash=status.hash_kv.hash, revision=status.hash_kv.revision, compact_revision=status.hash_kv.compact_revision
+        )
     return DatabaseFacts(
         revision=status.current_revision,
         compact_revision=status.compact_revision,
         status_hash=status.status_hash,
-        hash_kv=StoredHashKv(**asdict(status.hash_kv)) if status.hash_kv is not None else None,
+        hash_kv=hash_kv,
         live_keys=status.live_key_count or 0,
         all_records=status.record_count,
         size_bytes=size_bytes,
@@ -161,8 +176,8 @@ def database_facts(
         consistent_index=status.consistent_index,
         downgrade_to=status.downgrade_to,
         misrecorded=tuple(
-            MisrecordedEntry(id=id_text(each.id), name=each.name, is_really=each.is_really.value)
-            for each in misrecorded
+            MisrecordedEntry(id=id_text(member.id), name=member.name, is_really=member.is_really.value)
+            for member in misrecorded
         ),
     )
 
@@ -170,8 +185,11 @@ def database_facts(
 def stored_usage(
     status: DatabaseStatus, *, stages: Iterable[StageFacts] | None, names_in_clear: bool
 ) -> StoredUsage | None:
-    """Return what a manifest may say of what fills its database: names where its readers can read the data anyway, or
-    where that was asked for. `stages` are those of the data; None: they lie elsewhere."""
+    """Return the space usage to record in a manifest.
+
+    Names are included only if the snapshot is unencrypted or `names_in_clear` is set. `stages` describes the snapshot's
+    encoding, and is None for an external backup.
+    """
     if status.usage is None:
         return None
     is_readable = stages is not None and all(stage.name != "age" for stage in stages)
@@ -179,7 +197,7 @@ def stored_usage(
 
 
 def topology_of(members: Iterable[Member]) -> tuple[TopologyMember, ...]:
-    """Return the members of a cluster or of a database, as manifests have them."""
+    """Convert members to the format that manifests use."""
     return tuple(
         TopologyMember(
             id=id_text(member.id),

@@ -1,12 +1,10 @@
-"""Read etcd's database file from every node that can be reached, and keep the copy that has come furthest.
+"""Copies etcd's database file from each reachable Talos node, and keeps the most up-to-date copy.
 
-For the hour in which etcd does not answer any more, so that no snapshot can be asked of it.
+This is the fallback for a cluster that can no longer serve a snapshot.
 
-- One node after the other, so that no more than two copies need room at a time; the best one stays until the context is
-  left, the others are removed at once.
-- A running member writes to its file while it is read: a copy that is not whole is read again, a few times.
-- Each one is read only where it has room. Where a second one has none, the first is kept: it may be all that can be had.
-- Each copy is examined page by page. A node tells no failure of reading: what is missing, the examination finds.
+- Nodes are read one at a time, so at most two copies use disk space. If a second copy does not fit, the first is kept.
+- A running member can write to its file during the transfer, so a damaged copy is retried.
+- Every page of a copy is checked, because a node does not report read errors.
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ class DisasterCopyDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class BestCopy:
-    """The copy that is kept, where it lies, and what became of the others."""
+    """The selected database copy and its local path, with the results from all nodes."""
 
     path: Path
     chosen: DatabaseCopy
@@ -58,31 +56,35 @@ class BestCopy:
 
 @contextmanager
 def best_copy(addresses: Sequence[str], *, ports: DisasterCopyDependencies) -> Iterator[BestCopy]:
-    """Yield the best intact copy. Raises AccessDenied where all nodes refuse, NoUsableMember where none gave one,
-    LocalStorageFull where there is no room for a single one."""
+    """Yield the most up-to-date intact copy of the database, and remove it on exit.
+
+    Raises AccessDenied if all nodes deny access, NoUsableMember if no node has an intact copy, and LocalStorageFull if
+    not even one copy fits.
+    """
     copies: list[DatabaseCopy] = []
-    refusals: list[AccessDenied] = []
+    denials: list[AccessDenied] = []
     best: tuple[DatabaseCopy, Path] | None = None
-    with ExitStack() as kept:
+    with ExitStack() as best_stack:
         for address in addresses:
             ports.context.raise_if_cancelled()
-            with ExitStack() as tried:
+            with ExitStack() as attempt_stack:
                 try:
-                    copy, path = _whole_copy(address, tried, ports)
+                    copy, path = _whole_copy(address, attempt_stack, ports)
                 except (EtcdError, LocalStorageFull) as error:
                     if isinstance(error, LocalStorageFull) and best is None:
                         raise
-                    refusals += [error] if isinstance(error, AccessDenied) else []
+                    if isinstance(error, AccessDenied):
+                        denials.append(error)
                     copies.append(DatabaseCopy(address, problem=error.message))
                     continue
                 copies.append(copy)
                 if copy.is_better_than(best[0] if best else None):
-                    kept.close()
-                    kept.push(tried.pop_all())
+                    best_stack.close()
+                    best_stack.push(attempt_stack.pop_all())
                     best = (copy, path)
         if best is None:
-            if refusals and len(refusals) == len(copies):
-                raise refusals[0]
+            if denials and len(denials) == len(copies):
+                raise denials[0]
             problems = "; ".join(f"{copy.address}: {copy.problem}" for copy in copies)
             raise NoUsableMember(
                 f"cannot copy an intact database from any node (tried {count(len(copies), 'node')}): {problems}",
@@ -97,25 +99,26 @@ def best_copy(addresses: Sequence[str], *, ports: DisasterCopyDependencies) -> I
             ports.context.events.emit(
                 "database.copied", node=copy.address, bytes=copy.size_bytes, reason=copy.problem or None
             )
-        yield BestCopy(best[1], best[0], tuple(copies))
+        chosen, path = best
+        yield BestCopy(path, chosen, tuple(copies))
 
 
-def _whole_copy(address: str, opened: ExitStack, ports: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
-    """Return the first copy that is whole, else the last one; `opened` keeps its file."""
+def _whole_copy(address: str, stack: ExitStack, dependencies: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
+    """Return the first intact copy, or the last attempt if all are damaged. `stack` owns the copy's file."""
     for _ in range(_TRIES - 1):
-        copy, path = _one_copy(address, opened, ports)
+        copy, path = _one_copy(address, stack, dependencies)
         if copy.status is not None:
             return copy, path
-        opened.close()
-    return _one_copy(address, opened, ports)
+        stack.close()
+    return _one_copy(address, stack, dependencies)
 
 
-def _one_copy(address: str, opened: ExitStack, ports: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
-    context = ports.context
-    limits = ports.limits
-    with closing(ports.fleet.open(address)) as node:
+def _one_copy(address: str, stack: ExitStack, dependencies: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
+    context = dependencies.context
+    limits = dependencies.limits
+    with closing(dependencies.fleet.open(address)) as node:
         size_bytes = _size_on(node, deadline=limits.call_deadline)
-        scratch = opened.enter_context(ports.scratch.create(expected_bytes=size_bytes))
+        scratch = stack.enter_context(dependencies.scratch.create(expected_bytes=size_bytes))
         with (
             context.phase(f"copying from {address}", total_bytes=size_bytes or None) as phase,
             node.read_stream(
@@ -138,7 +141,7 @@ def _one_copy(address: str, opened: ExitStack, ports: DisasterCopyDependencies) 
 
 
 def _size_on(node: TalosNode, *, deadline: float) -> int:
-    """Return the size of the node's database; 0 where it does not say: then reading it tells more than this question."""
+    """Return the size of the node's database, or 0 on failure. Reading the file then gives a more useful error."""
     directory, _, name = DATABASE_FILE.rpartition("/")
     try:
         rows = node.list_directory(directory, deadline=deadline) or ()

@@ -1,22 +1,20 @@
-"""Rehearse a recovery: restore a snapshot, start a real etcd on it, and compare what it holds with what was saved.
+"""Runs a restore drill: restores a snapshot, starts a real etcd on it, and compares its data with the snapshot.
 
-1. Fetch the object, decrypt and decompress it (or take the scratch copy of a snapshot that was just taken).
-2. Verify the plain file: every page, the trailer, and the manifest's own numbers. Try the API server's key files on it,
-   and see what it expects of its surroundings.
-3. Restore it with etcd's own tool, as a single member with a token of its own.
-4. Start etcd on it, on loopback.
-5. Compare HashKV at the same revisions, the revision, the number of keys, and single keys byte for byte (`MemberComparison`).
-6. Where a moment of the log of changes is asked for: put the changes behind the same copy, and do 3 to 5 once more.
-   Then go on up to the next snapshot, where that is cheap: its HashKV has to come out.
-7. Record the answer as a `restorable` proof, with what each phase took. A failed one is recorded as well.
+1. Download and decode the snapshot, or use the scratch copy of a snapshot that was just taken.
+2. Verify the pages and the checksum. Record the environment that the snapshot expects, and test the API server's
+   encryption keys.
+3. Restore the snapshot with etcd's tool, as a single member with a unique cluster token.
+4. Start etcd on the loopback interface.
+5. Compare the HashKV, the revision, the key count and a sample of keys (`MemberComparison`).
+6. If a restore point is requested, apply the change log to the same copy and repeat steps 3 to 5. If the next snapshot
+   is close, continue up to it and compare its HashKV.
+7. Record a passed or failed `restorable` verification, with the duration of each phase.
 
-The proof is of the snapshot alone, which is why that is tried first in any case: it counts for retention, and older
-versions of etcd-dr read it. What fails with the moment is the log's fault: it stands beside the proof, in
-`drill.moment`, and makes no snapshot a damaged one.
+The snapshot is always tested alone first, because retention and older releases rely on that result. A failure in step 6
+is recorded separately in `drill.moment`, and does not mark the snapshot as damaged.
 
-Everything lies in one directory, which is removed whatever happens. What says nothing about the snapshot (no tool, no
-disk, no key, a store that is gone, a request to stop) is an error and no proof; what etcd itself says of the data is an
-answer.
+All files are in one directory, which is always removed. If etcd rejects the data, the drill fails. Problems unrelated
+to the snapshot, such as a missing tool or key, a full disk or a cancellation, raise an error and are not recorded.
 """
 
 from __future__ import annotations
@@ -68,7 +66,7 @@ from etcd_dr.workflows.snapshots.stream import fetch_snapshot
 _MEMBER = "drill"
 _CALL_SECONDS = 60.0
 _CHEAP_BYTES = 32 << 20
-"""So much of the log is read, as it is stored, to come to the next snapshot."""
+"""The maximum stored size of the change log segments that a drill reads to reach the next snapshot."""
 
 
 class DrillDependencies(ApplyChangesDependencies, KeyFileDependencies, SingleMemberRestoreDependencies, Protocol):
@@ -89,10 +87,11 @@ class DrillDependencies(ApplyChangesDependencies, KeyFileDependencies, SingleMem
 
 @dataclass(frozen=True, slots=True)
 class DrillOutcome:
-    """What a drill found. `snapshot` is the one that was given, with the new proof; `checks` are in order.
+    """The result of a restore drill.
 
-    `refusal` is what the store said where the proof could not be kept. `key_files`: how many encrypted
-    values the API server's key files open, which is no part of the proof: the snapshot is as good as it is.
+    `snapshot` includes the new verification, and `store_error` is set if the verification could not be stored.
+    `key_files` reports how many values the API server's encryption keys decrypt, which does not affect the
+    verification.
     """
 
     snapshot: Snapshot
@@ -105,7 +104,7 @@ class DrillOutcome:
 
     @property
     def not_recorded(self) -> str | None:
-        """Why the proof could not be kept in the store; None: it was kept, or not meant to be."""
+        """The error message if the verification could not be stored, or None otherwise."""
         return str(self.refusal) if self.refusal is not None else None
 
     @property
@@ -114,9 +113,9 @@ class DrillOutcome:
 
     @property
     def failed_moment(self) -> DrilledMoment | None:
-        """The moment behind the snapshot, where that could not be restored as it was."""
-        moment = self.record.moment
-        return moment if moment is not None and moment.result is ProofResult.FAILED else None
+        """The result of the point-in-time restore if it failed, or None otherwise."""
+        restore_point = self.record.moment
+        return restore_point if restore_point is not None and restore_point.result is ProofResult.FAILED else None
 
 
 def drill_restore(
@@ -130,14 +129,17 @@ def drill_restore(
     record: bool = True,
     server: EtcdVersion | None = None,
 ) -> DrillOutcome:
-    """Rehearse the recovery of a snapshot and return what was found.
+    """Run a restore drill on a snapshot and return the result.
 
-    `objective` is the RTO that is hoped for. With `scratch`, the plain copy of a snapshot that was just taken, nothing
-    is fetched. `moment` is one behind the snapshot, which is tried as well. With `record`, a conclusive proof is
-    appended to the store; one that refuses is told in the outcome. `server`: another release than the snapshot is of,
-    as before an upgrade; that is no proof of the snapshot, and is not recorded. Raises ToolMissing, ToolFailed,
-    LocalStorageFull, IdentityMissing, DecryptionFailed, UnsupportedFormat, StoreError, EtcdError (the throw-away
-    member), Cancelled.
+    Args:
+        objective: The recovery time objective (RTO).
+        scratch: An unencrypted local copy of the snapshot to use instead of downloading it.
+        restore_point: A point in time after the snapshot to test as well.
+        record: Whether to store a conclusive result. A failed write is reported in the outcome.
+        server: A different etcd version to test, such as before an upgrade. The result is then never stored.
+
+    Raises ToolMissing, ToolFailed, LocalStorageFull, IdentityMissing, DecryptionFailed, UnsupportedFormat, StoreError,
+    Cancelled, or an EtcdError from the temporary member.
     """
     release = server or server_version(snapshot.manifest)
     drill = _Drill(snapshot, ports, settings, release, objective, scratch, moment)
@@ -145,7 +147,7 @@ def drill_restore(
 
 
 class _Refuted(Exception):
-    """The snapshot is not restorable; carries the check that says so."""
+    """Raised with the failed check if the snapshot cannot be restored."""
 
     def __init__(self, name: str, detail: str) -> None:
         super().__init__(detail)
@@ -171,39 +173,39 @@ class _Drill:
     drilled_moment: DrilledMoment | None = None
 
     def carry_out(self, *, record: bool) -> DrillOutcome:
-        ports = self.ports
+        dependencies = self.ports
         clock = self.ports.context.clock
-        begun = clock.monotonic()
-        for name in ports.directories.sweep():
-            ports.context.events.emit("drill.swept", level="warning", file=name)
-        self.restored_with = str(ports.restorer.version_for(self.server))
-        self.started_with = str(ports.host.version_for(self.server))
+        started = clock.monotonic()
+        for name in dependencies.directories.sweep():
+            dependencies.context.events.emit("drill.swept", level="warning", file=name)
+        self.restored_with = str(dependencies.restorer.version_for(self.server))
+        self.started_with = str(dependencies.host.version_for(self.server))
         size = self.snapshot.summary.database_bytes
-        needed = room_needed_bytes(size if self.moment is None else room_for(self.moment.moment))
-        with ports.directories.open(expected_bytes=needed) as directory:
+        required_bytes = room_needed_bytes(size if self.moment is None else room_for(self.moment.moment))
+        with dependencies.directories.open(expected_bytes=required_bytes) as directory:
             try:
                 plain = self.scratch or self._fetch(directory / "snapshot.db")  # 1
                 status = self._verify(plain)  # 2
                 self.expects = find_expectations(
                     plain,
                     cluster=self.snapshot.summary.cluster,
-                    login=ports.login,
-                    context=ports.context,
+                    login=dependencies.login,
+                    context=dependencies.context,
                     known=self.snapshot.expects,
                 )
-                self.key_files = try_stored_key_files(plain, self.snapshot.manifest, ports=ports)
+                self.key_files = try_stored_key_files(plain, self.snapshot.manifest, ports=dependencies)
                 data_dir = directory / f"{_MEMBER}.etcd"
                 self.restore(plain, data_dir)  # 3
                 self.start_and_compare(plain, data_dir, status)  # 4, 5
                 if self.moment is not None and self.scratch is None:  # 6
                     shutil.rmtree(data_dir)
                     self.drilled_moment = self._drill_moment(self.moment, plain)
-            except _Refuted as refuted:
-                self.checks.append(refuted.check)
-        outcome = self._outcome(clock.monotonic() - begun)
+            except _Refuted as failure:
+                self.checks.append(failure.check)
+        outcome = self._outcome(clock.monotonic() - started)
         if record:
-            refusal = record_proofs(ports.archive, self.snapshot.id, [outcome.proof])
-            outcome = replace(outcome, refusal=refusal)
+            store_error = record_proofs(dependencies.archive, self.snapshot.id, [outcome.proof])
+            outcome = replace(outcome, refusal=store_error)
         self._report(outcome)
         return outcome
 
@@ -211,17 +213,21 @@ class _Drill:
         self.checks.append(DrillCheck(name, detail, passed=True))
 
     def _fetch(self, destination: Path) -> Path:
-        ports = self.ports
+        dependencies = self.ports
         clock = self.ports.context.clock
-        begun = clock.monotonic()
+        started = clock.monotonic()
         try:
             fetched = fetch_snapshot(
-                ports.archive, self.snapshot.manifest, destination, decoder=ports.decoder, files=ports.files
+                dependencies.archive,
+                self.snapshot.manifest,
+                destination,
+                decoder=dependencies.decoder,
+                files=dependencies.files,
             )
         except (SnapshotDamaged, ObjectMissing) as error:
             raise _Refuted("stored", error.message) from error
         finally:
-            self.phases.append(Phase("fetching", clock.monotonic() - begun))
+            self.phases.append(Phase("fetching", clock.monotonic() - started))
         self._passed("stored", "the object matches the checksums in the manifest")
         return fetched.path
 
@@ -229,13 +235,13 @@ class _Drill:
         manifest = self.snapshot.manifest
         file = PlainFile(plain, manifest.plain_digest, self._origin, manifest.stored_digest)
         with self.ports.context.phase("verifying", among=self.phases):
-            proof, status = prove_intact(
+            verification, status = prove_intact(
                 file, trailer_verified=manifest.trailer_digest is None, context=self.ports.context
             )
         self.ports.context.raise_if_cancelled()
         if status is None:
-            raise _Refuted("intact", proof.detail)
-        self._passed("intact", proof.detail)
+            raise _Refuted("intact", verification.detail)
+        self._passed("intact", verification.detail)
         return status
 
     @property
@@ -243,16 +249,16 @@ class _Drill:
         return ProofOrigin.SCRATCH if self.scratch else ProofOrigin.STORED_OBJECT
 
     def restore(self, plain: Path, data_dir: Path) -> None:
-        ports = self.ports
-        with ports.context.phase("restoring", among=self.phases):
+        dependencies = self.ports
+        with dependencies.context.phase("restoring", among=self.phases):
             try:
                 restore_alone(
                     plain,
                     data_dir,
-                    ports=ports,
+                    ports=dependencies,
                     server=self.server,
                     name=_MEMBER,
-                    peer_urls=(ports.host.peer_url,),
+                    peer_urls=(dependencies.host.peer_url,),
                     checks_trailer=self.snapshot.manifest.trailer_digest is not None,
                 )
             except SnapshotDamaged as error:
@@ -274,8 +280,10 @@ class _Drill:
                 try:
                     member = stack.enter_context(running)
                 except MemberUnreachable as error:
-                    said = one_line(log_end(str(error.context.get("log", "")).splitlines()))
-                    detail = f"etcd {self.started_with} failed to start on the restored data: {error.message}. {said}"
+                    log_tail = one_line(log_end(str(error.context.get("log", "")).splitlines()))
+                    detail = (
+                        f"etcd {self.started_with} failed to start on the restored data: {error.message}. {log_tail}"
+                    )
                     raise _Refuted("started", detail) from error
             self._passed("started", f"etcd {self.started_with} started with the restored data")
             comparison = MemberComparison(
@@ -285,47 +293,50 @@ class _Drill:
                 try:
                     checks, self.keys_compared = comparison.carry_out(
                         sample=settings.sample_keys,
-                        chance=random.Random(context.tokens.token()),  # noqa: S311 - which keys are looked at
+                        chance=random.Random(context.tokens.token()),  # noqa: S311 - only selects sample keys
                     )
                 except EtcdError:
-                    context.raise_if_cancelled()  # a request to stop ends the member, and then its calls fail
+                    context.raise_if_cancelled()  # cancellation stops the member, which makes its requests fail
                     raise
         context.raise_if_cancelled()
         self.checks += checks
 
-    def _drill_moment(self, asked: MomentToDrill, plain: Path) -> DrilledMoment:
-        """Rehearse the recovery of a moment on the plain copy of its snapshot, which is changed, and return what came of it.
+    def _drill_moment(self, request: MomentToDrill, plain: Path) -> DrilledMoment:
+        """Test a point-in-time restore by applying the change log to `plain` in place.
 
-        Raises what is not the log's fault, as `drill_restore`.
+        Problems in the change log are reported in the result. Other errors propagate.
         """
-        moment = asked.moment
-        revision = moment.revision or 0
-        at = moment.at
+        restore_point = request.moment
+        revision = restore_point.revision or 0
+        at = restore_point.at
         try:
-            built = put_behind(moment, plain, ports=self.ports)
+            built = put_behind(restore_point, plain, ports=self.ports)
             revision = built.revision
             at = built.at
             checks = self._try_moment(plain)
-            next_one = None
+            next_snapshot_check = None
             if verdict(checks) is ProofResult.PASSED:
-                next_one = _compare_with_next(asked, built, plain, self.ports)
+                next_snapshot_check = _compare_with_next(request, built, plain, self.ports)
         except UNUSABLE as error:
             return DrilledMoment(revision=revision, at=at, result=ProofResult.FAILED, detail=error.message)
-        checks += [next_one] if next_one is not None else []
-        wrong = "; ".join(check.detail for check in checks if check.passed is not True)
+        if next_snapshot_check is not None:
+            checks.append(next_snapshot_check)
+        problems = "; ".join(check.detail for check in checks if check.passed is not True)
         details = [check.detail for check in checks if check.name in ("hash", "next snapshot")]
         return DrilledMoment(
             revision=revision,
             at=at,
             changes=built.changes,
             result=verdict(checks),
-            detail=wrong or ", ".join(details),
-            compared_with=str(asked.following.id) if asked.following is not None and next_one is not None else None,
+            detail=problems or ", ".join(details),
+            compared_with=str(request.following.id)
+            if request.following is not None and next_snapshot_check is not None
+            else None,
         )
 
     def _try_moment(self, plain: Path) -> list[DrillCheck]:
-        """Restore and compare what was built of the snapshot; nothing of it counts for the snapshot itself."""
-        apart = replace(self, phases=[], checks=[])
+        """Restore and check the database of a restore point, without affecting the snapshot's own result."""
+        trial = replace(self, phases=[], checks=[])
         data_dir = plain.with_name("moment.etcd")
         status = boltdb.examine(
             plain, with_hash_kv=True, scratch=plain.parent, stop=self.ports.context.raise_if_cancelled
@@ -333,13 +344,14 @@ class _Drill:
         if status is None:
             return [DrillCheck("intact", "cannot read the database after applying the change log", passed=False)]
         try:
-            apart.restore(plain, data_dir)
-            apart.start_and_compare(plain, data_dir, status)
-        except _Refuted as refuted:
-            return [*apart.checks, refuted.check]
+            trial.restore(plain, data_dir)
+            trial.start_and_compare(plain, data_dir, status)
+        except _Refuted as failure:
+            return [*trial.checks, failure.check]
         finally:
             shutil.rmtree(data_dir, ignore_errors=True)
-        return [check for check in apart.checks if check.name != "manifest"]  # which is of the snapshot
+        # The manifest describes only the base snapshot.
+        return [check for check in trial.checks if check.name != "manifest"]
 
     def _outcome(self, seconds: float) -> DrillOutcome:
         details = {check.name: check.detail for check in self.checks}
@@ -354,7 +366,7 @@ class _Drill:
             started_with=self.started_with,
             keys_compared=self.keys_compared,
         ).replace(moment=self.drilled_moment)
-        proof = Proof(
+        verification = Proof(
             level=ProofLevel.RESTORABLE,
             result=verdict(self.checks),
             at=self.ports.context.clock.now(),
@@ -368,8 +380,8 @@ class _Drill:
             expects=self.expects if self.expects != self.snapshot.manifest.expects else None,
         )
         return DrillOutcome(
-            snapshot=self.snapshot.with_records(proofs=(*self.snapshot.proofs, proof)),
-            proof=proof,
+            snapshot=self.snapshot.with_records(proofs=(*self.snapshot.proofs, verification)),
+            proof=verification,
             record=drill,
             checks=tuple(self.checks),
             duration_seconds=seconds,
@@ -377,7 +389,6 @@ class _Drill:
         )
 
     def _report(self, outcome: DrillOutcome) -> None:
-        """Emit the one canonical line of the drill."""
         self.ports.archive.emit(
             "drill.finished",
             level="info" if outcome.is_restorable else "error",
@@ -393,41 +404,46 @@ class _Drill:
 
 
 def _compare_with_next(
-    asked: MomentToDrill, built: BuiltMoment, plain: Path, ports: ApplyChangesDependencies
+    request: MomentToDrill, built: BuiltMoment, plain: Path, dependencies: ApplyChangesDependencies
 ) -> DrillCheck | None:
-    """Go on from a moment to the next snapshot, and compare their hashes; None: there is none, it is too far, or has no hash."""
-    following = asked.following
-    way_on = asked.way_on
+    """Apply the remaining changes up to the next snapshot, and compare the hashes.
+
+    Returns None if the next snapshot does not exist, is too far ahead or has no comparable hash.
+    """
+    following = request.following
+    next_point = request.way_on
     expected = following.manifest.database.hash_kv if following is not None else None
-    if following is None or way_on is None or expected is None:
+    if following is None or next_point is None or expected is None:
         return None
-    rest = tuple(each for each in way_on.segments if each.name.last > built.revision)
-    if sum(each.size_bytes for each in rest) > _CHEAP_BYTES:
+    remaining = tuple(segment for segment in next_point.segments if segment.name.last > built.revision)
+    if sum(segment.size_bytes for segment in remaining) > _CHEAP_BYTES:
         return None
-    if rest:
-        end = Moment(_as_snapshot(way_on.snapshot, built.revision, built.at), rest, way_on.at, way_on.revision)
-        put_behind(end, plain, ports=ports)
+    if remaining:
+        end = Moment(
+            _as_snapshot(next_point.snapshot, built.revision, built.at), remaining, next_point.at, next_point.revision
+        )
+        put_behind(end, plain, ports=dependencies)
     try:
-        found = boltdb.hash_kv(
+        actual = boltdb.hash_kv(
             plain,
             revision=expected.revision,
             compact_revision=expected.compact_revision,
             scratch=plain.parent,
-            stop=ports.context.raise_if_cancelled,
+            stop=dependencies.context.raise_if_cancelled,
         )
-    except RevisionUnavailable:  # more is left out than that snapshot's compaction had dropped
+    except RevisionUnavailable:  # this file is compacted further than the next snapshot
         return None
-    same = found.hash == expected.hash
+    matches = actual.hash == expected.hash
     detail = (
         f"the change log produces HashKV {expected.hash}, which matches the next snapshot ({following.id})"
-        if same
-        else f"the change log produces HashKV {found.hash}, but the next snapshot, {following.id}, has {expected.hash}"
+        if matches
+        else f"the change log produces HashKV {actual.hash}, but the next snapshot, {following.id}, has {expected.hash}"
     )
-    return DrillCheck("next snapshot", detail, passed=same)
+    return DrillCheck("next snapshot", detail, passed=matches)
 
 
 def _as_snapshot(snapshot: Snapshot, revision: int, at: datetime) -> Snapshot:
-    """Return the snapshot as if it had been taken at a revision behind it: changes are put behind that then."""
+    """Return a copy of `snapshot` with a later revision and time, to use as the base for further changes."""
     manifest = snapshot.manifest
     database = manifest.database.replace(revision=revision)
     return snapshot.with_records(manifest=manifest.replace(database=database, taken_at=at))

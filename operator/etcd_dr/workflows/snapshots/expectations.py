@@ -1,12 +1,10 @@
-"""Look into a plain snapshot for what it needs of the world that it wakes up in: while it is taken, verified or drilled.
+"""Determines the environment that a snapshot needs after a restore, such as the etcd credentials.
 
-- It says nothing about the snapshot itself. What fails here is logged, and costs none.
-- The configured login is tried on the users in it. A recovery gives its user today's password there: only in a file of
-  ours, which it has fetched, before anything is built from it. HashKV is of the keys alone, so what was predicted of
-  the recovered cluster holds.
-- The API server's key files are tried on the newest encrypted values of each kind and key: where a key was taken out of
-  the file too early, older objects still need it. While a snapshot is taken only the newest keys of etcd are looked
-  through for them, in less than a tenth of a second; a drill and a verification look through all.
+The inspection runs when a snapshot is taken, verified or drilled. It does not affect the snapshot's validity, so
+failures are only logged.
+
+The configured login is tested against the snapshot's users. If the password has changed, a recovery updates it in the
+downloaded copy before the restore. HashKV covers only the keys, so the update does not change the expected hash.
 """
 
 from __future__ import annotations
@@ -50,10 +48,10 @@ _EVENTS = b"/events/"
 _VALUES_OF_EACH_KEY = 5
 _QUICK_LOOK = 5000
 _QUICK_LOOK_FOR_ANY = 10_000
-"""So many keys of etcd are looked through while none is encrypted."""
+"""The number of etcd keys after which a quick scan stops if it has found no encrypted value."""
 _STOP_EVERY = 1000
 _HEAD_BYTES = 256
-"""What stands before a value in its record, and the name of the key that it needs."""
+"""Enough bytes to cover a record's header fields and the name of the value's encryption key."""
 
 
 class KeyFileDependencies(Protocol):
@@ -75,41 +73,41 @@ class KeyFileDependencies(Protocol):
 def find_expectations(
     plain: Path, *, cluster: str, login: EtcdLogin | None, context: Context, known: Expectations | None = None
 ) -> Expectations:
-    """Return what an intact database expects, beside what was `known` and is not looked at here.
+    """Return the environment that an intact database expects, merged with the previously `known` expectations.
 
-    `cluster` is its name in the store. `login` None: none is tried, as while a snapshot is taken. Raises Cancelled.
+    `cluster` is the cluster's name in the store. If `login` is None, no credentials are tested. Cancelled is the only
+    error that propagates.
     """
     uids: set[str] = set()
-    left, events = _unless_it_fails(lambda: _left(plain, uids, context), context) or (None, None)
-    found = Expectations(
+    inventory, events = _unless_it_fails(lambda: _left(plain, uids, context), context) or (None, None)
+    expectations = Expectations(
         users=_unless_it_fails(lambda: _try_login(plain, login), context),
-        left=left,
+        left=inventory,
         events=events,
         content=_unless_it_fails(lambda: _content(plain, uids, cluster), context),
     )
-    return found if known is None else known.with_news(found)
+    return expectations if known is None else known.with_news(expectations)
 
 
-def _unless_it_fails(look: Callable[[], T], context: Context) -> T | None:
+def _unless_it_fails(inspect: Callable[[], T], context: Context) -> T | None:
     try:
-        return look()
+        return inspect()
     except Cancelled:
         raise
-    except Exception as error:  # noqa: BLE001 - see above
+    except Exception as error:  # noqa: BLE001 - an inspection failure must not fail the snapshot
         code = error.code if isinstance(error, EtcdDrError) else type(error).__name__
         context.events.emit("snapshot.not_looked_into", level="warning", error_code=code)
         return None
 
 
 def _left(plain: Path, uids: set[str], context: Context) -> tuple[KubernetesLeft | None, int]:
-    """Return what may be gone from the world, and the number of events, which will be gone; add the uid of each
-    namespace `kube-system`.
+    """Return an inventory of objects that may be stale after a restore, and the number of Kubernetes Events.
 
-    So the database is gone through once.
+    The UID of each `kube-system` namespace is added to `uids`, which avoids a second pass over the database.
     """
     events = 0
 
-    def others() -> Iterator[tuple[bytes, memoryview]]:
+    def inventory_records() -> Iterator[tuple[bytes, memoryview]]:
         nonlocal events
         words = (*WORDS, _EVENTS, SYSTEM_NAMESPACE)
         for key, record in boltdb.records_with(plain, words, scratch=plain.parent, stop=context.raise_if_cancelled):
@@ -122,8 +120,8 @@ def _left(plain: Path, uids: set[str], context: Context) -> tuple[KubernetesLeft
                 uids.add(system.uid if system is not None and system.own_kind == "Namespace" else "")
 
     leases = frozenset(int.from_bytes(key) for key, _ in boltdb.iter_records(plain, b"lease"))
-    found = find_left(others(), leases)
-    return found if found != KubernetesLeft() else None, events
+    inventory = find_left(inventory_records(), leases)
+    return inventory if inventory != KubernetesLeft() else None, events
 
 
 def _content(plain: Path, uids: set[str], cluster: str) -> ClusterContent:
@@ -135,16 +133,17 @@ def _content(plain: Path, uids: set[str], cluster: str) -> ClusterContent:
 
 
 def read_users(plain: Path) -> tuple[StoredUser, ...] | None:
-    """Return the users of an intact database; None where it asks nobody for a login."""
+    """Return the etcd users in an intact database, or None if authentication is disabled."""
     if (b"authEnabled", b"\x01") not in boltdb.iter_records(plain, b"auth"):
         return None
     return tuple(read_user(value, offset) for _, value, offset in boltdb.placed_records(plain, b"authUsers"))
 
 
 def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
-    """Return the users, and how the configured login does on them; None where the database asks for none.
+    """Return the database's users and the result of testing `login`, or None if authentication is disabled.
 
-    A password that cannot be read is not tried. Raises SnapshotDamaged, FileUnreadable.
+    The login is not tested if its password cannot be read. Raises SnapshotDamaged or FileUnreadable if the database
+    cannot be read.
     """
     users = read_users(plain)
     if users is None:
@@ -156,7 +155,7 @@ def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
 
 
 def judge_login(users: tuple[StoredUser, ...], login: EtcdLogin) -> LoginResult:
-    """Return how the configured login does on these users. Raises ConfigError where its password cannot be read."""
+    """Test the configured login against `users`. Raises ConfigError if the password cannot be read."""
     user = find_user(users, login.in_use.user)
     if user is None:
         return LoginResult.NO_USER
@@ -166,13 +165,12 @@ def judge_login(users: tuple[StoredUser, ...], login: EtcdLogin) -> LoginResult:
 
 
 def find_user(users: tuple[StoredUser, ...], name: str) -> StoredUser | None:
-    """Return the user of that name."""
     return next((user for user in users if user.name == name), None)
 
 
 @dataclass(frozen=True, slots=True)
 class KeyFiles:
-    """Where key files come from, and what reads them. `named`: one that is not stored with the snapshots."""
+    """A parser for EncryptionConfiguration files, and an optional local file that is not stored with the snapshots."""
 
     read: ReadKeys
     named: CompanionSource | None = None
@@ -180,7 +178,7 @@ class KeyFiles:
 
 @dataclass(frozen=True, slots=True)
 class _Sealed:
-    """An encrypted value. `needs`: provider and name of its key."""
+    """An encrypted etcd value. `encryption_key` contains the provider and the name of the key that decrypts it."""
 
     key: bytes
     value: bytes
@@ -190,42 +188,51 @@ class _Sealed:
 def try_key_files(
     plain: Path, files: Sequence[CompanionFile], *, key_files: KeyFiles, context: Context, is_quick: bool = False
 ) -> tuple[KeyFileTrial, ...]:
-    """Return how many values each key file opens; nothing where there is no such file, or nothing that one could open.
+    """Test each EncryptionConfiguration file against a sample of the database's encrypted values.
 
-    `files` are a snapshot's companions. `is_quick`: only the newest keys of etcd are looked through. Raises Cancelled.
+    The sample covers each resource kind and encryption key, because older objects may still need a key that was removed
+    too early. The result is empty if there are no such files or values.
+
+    `files` are the snapshot's companion files. `is_quick` limits the scan to the newest etcd keys, which takes less
+    than 0.1 seconds. Errors other than Cancelled are only logged.
     """
     try:
-        named = GatheredFiles()
+        configured = GatheredFiles()
         if key_files.named is not None:
-            named = key_files.named.gather(limits=CompanionLimits(), cancellation=context.cancellation)
-        in_use = names_in_use(files) | {file.name for file in named.files}
-        by_name = {file.name: file for file in (*files, *named.files)}
-        meant = [file for file in by_name.values() if file.name in in_use or is_key_file(file)]
-        sealed = _newest_sealed(plain, context, is_quick=is_quick) if meant or named.missing else ()
-        if not sealed:
+            configured = key_files.named.gather(limits=CompanionLimits(), cancellation=context.cancellation)
+        in_use = names_in_use(files) | {file.name for file in configured.files}
+        by_name = {file.name: file for file in (*files, *configured.files)}
+        candidates = [file for file in by_name.values() if file.name in in_use or is_key_file(file)]
+        samples = _newest_sealed(plain, context, is_quick=is_quick) if candidates or configured.missing else ()
+        if not samples:
             return ()
-        unread = (
+        unreadable = (
             KeyFileTrial(
-                name=each.name,
-                tried=len(sealed),
+                name=file.name,
+                tried=len(samples),
                 opened=0,
-                problem=f"cannot read the file: {each.reason}",
+                problem=f"cannot read the file: {file.reason}",
                 is_in_use=True,
             )
-            for each in named.missing
+            for file in configured.missing
         )
-        return (*(_tried(file, sealed, key_files.read, is_in_use=file.name in in_use) for file in meant), *unread)
+        return (
+            *(_tried(file, samples, key_files.read, is_in_use=file.name in in_use) for file in candidates),
+            *unreadable,
+        )
     except Cancelled:
         raise
-    except Exception as error:  # noqa: BLE001 - see above
+    except Exception as error:  # noqa: BLE001 - a failure of this test must not fail the snapshot
         code = error.code if isinstance(error, EtcdDrError) else type(error).__name__
         context.events.emit("key_files.not_tried", level="warning", error_code=code, reason=str(error)[:200])
         return ()
 
 
 def try_stored_key_files(plain: Path, manifest: Manifest, *, ports: KeyFileDependencies) -> tuple[KeyFileTrial, ...]:
-    """Return the same for a stored snapshot, whose plain file is at hand. Where its companions cannot be opened, what
-    was found when it was taken. Raises Cancelled."""
+    """Run `try_key_files` on a local copy of a stored snapshot.
+
+    If the snapshot's companion files cannot be read, the results recorded in the manifest are returned instead.
+    """
     files: Sequence[CompanionFile] = ()
     if ports.key_files is None:
         return manifest.key_files
@@ -234,61 +241,61 @@ def try_stored_key_files(plain: Path, manifest: Manifest, *, ports: KeyFileDepen
             files = read_companions(ports.archive, manifest.snapshot_id, manifest.companions, decoder=ports.decoder)
         except Cancelled:
             raise
-        except EtcdDrError:  # a verification says what is wrong with them
+        except EtcdDrError:  # `verify_snapshot` reports problems with the companion files
             return manifest.key_files
     return try_key_files(plain, files, key_files=ports.key_files, context=ports.context) or manifest.key_files
 
 
 def _newest_sealed(plain: Path, context: Context, *, is_quick: bool) -> Sequence[_Sealed]:
-    """Return the newest values of each kind and key that a file could open."""
-    found: list[_Sealed] = []
-    seen: Counter[tuple[bytes, str]] = Counter()
-    enough: dict[bytes, tuple[bytes, ...]] = {}
+    """Return the newest encrypted values for each combination of resource kind and encryption key."""
+    samples: list[_Sealed] = []
+    counts: Counter[tuple[bytes, str]] = Counter()
+    sampled_prefixes: dict[bytes, tuple[bytes, ...]] = {}
     with boltdb.open_versions(plain, in_place=False) as versions:
-        everything = boltdb.living_records(plain, scratch=plain.parent, stop=context.raise_if_cancelled)
-        for number, (key, record) in enumerate(versions.live() if is_quick else everything):
+        all_records = boltdb.living_records(plain, scratch=plain.parent, stop=context.raise_if_cancelled)
+        for number, (key, record) in enumerate(versions.live() if is_quick else all_records):
             if number % _STOP_EVERY == 0:
                 context.raise_if_cancelled()
-                if is_quick and number >= (_QUICK_LOOK if found else _QUICK_LOOK_FOR_ANY):
+                if is_quick and number >= (_QUICK_LOOK if samples else _QUICK_LOOK_FOR_ANY):
                     break
-            # To parse each value would take most of the time.
+            # Check only the start of the record, because parsing every value would dominate the run time.
             head = bytes(record[: len(key) + _HEAD_BYTES])
             kind = b"/".join(key.split(b"/", 3)[:3])
-            begin = head.find(b"k8s:enc:")
-            if begin < 0 or head.startswith(enough.get(kind, ()), begin):
+            start = head.find(b"k8s:enc:")
+            if start < 0 or head.startswith(sampled_prefixes.get(kind, ()), start):
                 continue
             value = KeyVersion.parse(record).value or b""
-            read = read_object(key, value) if value.startswith(SEALED) else None
-            if read is None:
+            stored_object = read_object(key, value) if value.startswith(SEALED) else None
+            if stored_object is None:
                 continue
-            seen[kind, read.encrypted] += 1
-            if seen[kind, read.encrypted] <= _VALUES_OF_EACH_KEY:
-                found.append(_Sealed(key, value, read.encrypted))
-            if seen[kind, read.encrypted] == _VALUES_OF_EACH_KEY:
-                prefix = f"k8s:enc:{read.encrypted.replace(' ', ':v1:', 1)}:".encode()
-                enough[kind] = (*enough.get(kind, ()), prefix)
-    return found
+            counts[kind, stored_object.encrypted] += 1
+            if counts[kind, stored_object.encrypted] <= _VALUES_OF_EACH_KEY:
+                samples.append(_Sealed(key, value, stored_object.encrypted))
+            if counts[kind, stored_object.encrypted] == _VALUES_OF_EACH_KEY:
+                prefix = f"k8s:enc:{stored_object.encrypted.replace(' ', ':v1:', 1)}:".encode()
+                sampled_prefixes[kind] = (*sampled_prefixes.get(kind, ()), prefix)
+    return samples
 
 
-def _tried(file: CompanionFile, sealed: Sequence[_Sealed], read: ReadKeys, *, is_in_use: bool) -> KeyFileTrial:
+def _tried(file: CompanionFile, samples: Sequence[_Sealed], read: ReadKeys, *, is_in_use: bool) -> KeyFileTrial:
     try:
         keys = read(file.body, file.name)
     except ConfigError as error:
-        closed = sealed
+        undecrypted = samples
         problem = error.message
     else:
-        closed = [each for each in sealed if keys.open(each.key, each.value) == each.value]
-        problem = _problem(closed, keys)
+        undecrypted = [sample for sample in samples if keys.open(sample.key, sample.value) == sample.value]
+        problem = _problem(undecrypted, keys)
     return KeyFileTrial(
-        name=file.name, tried=len(sealed), opened=len(sealed) - len(closed), problem=problem, is_in_use=is_in_use
+        name=file.name, tried=len(samples), opened=len(samples) - len(undecrypted), problem=problem, is_in_use=is_in_use
     )
 
 
-def _problem(closed: Sequence[_Sealed], keys: ValueKeys) -> str:
-    names = {each.needs: keys.has_name_of(each.value) for each in closed}
-    missing = [name for name, is_there in names.items() if not is_there]
-    other = [name for name, is_there in names.items() if is_there]
-    told = [f"missing key {', '.join(missing[:3])}"] if missing else []
-    if other:
-        told.append(f"wrong value for key {', '.join(other[:3])}")
-    return " and ".join(told)
+def _problem(undecrypted: Sequence[_Sealed], keys: ValueKeys) -> str:
+    names = {sample.needs: keys.has_name_of(sample.value) for sample in undecrypted}
+    missing = [name for name, exists in names.items() if not exists]
+    mismatched = [name for name, exists in names.items() if exists]
+    problems = [f"missing key {', '.join(missing[:3])}"] if missing else []
+    if mismatched:
+        problems.append(f"wrong value for key {', '.join(mismatched[:3])}")
+    return " and ".join(problems)

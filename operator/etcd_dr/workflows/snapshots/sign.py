@@ -1,16 +1,15 @@
-"""Sign a snapshot that no trusted signer vouches for: look at it, and vouch for what was seen.
+"""Verifies and signs snapshots that have no trusted signature.
 
-1. Its records are read, the manifest and the proofs, and the SHA-256 of each is kept as it was then.
-2. Its data are read back against the manifest, and proven where a key opens them.
-3. The digests are written into `vouched.json`, signed. The manifest names everything else by digest. What is written
-   between look and signature, or later, is not vouched for.
+1. Read the manifest and the verification results, and compute the SHA-256 of each.
+2. Check the stored data against the manifest, and verify the database if a key can decrypt it.
+3. Write the digests to `vouched.json` and sign it. The manifest covers all other objects by digest. The signature does
+   not cover anything written after step 1.
 
-What was proven on the way is recorded where it was not before. Else a list would have more to read, and to check, for
-each of them.
+The new verification results are stored only if the snapshot was unverified, because each extra record slows down
+listings.
 
-Where nobody is trusted by name yet, what was removed without a signed line is vouched for as well (`find_removed`): an
-earlier release removed it, or one without a key. It would be reported as vanished from the day on which signers are
-named.
+If no trusted signers are configured yet, earlier unsigned deletions are signed too (`find_removed`). Otherwise, those
+snapshots would be reported as missing as soon as signers are configured.
 """
 
 from __future__ import annotations
@@ -36,7 +35,11 @@ from etcd_dr.workflows.snapshots.verify import VerifyDependencies, VerifyOutcome
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """A snapshot after the look. `records` are the digests to sign. `problem`: why it is not signed; empty: it can be."""
+    """A snapshot that has been checked for signing.
+
+    `records` contains the digests to sign. `problem` explains why the snapshot cannot be signed, and is empty if it
+    can.
+    """
 
     snapshot: Snapshot
     records: Mapping[str, Digest] = field(default_factory=dict)
@@ -45,20 +48,21 @@ class Examined:
 
 
 def check_signer(signatures: Signatures) -> Vouching:
-    """Return what our own signature means here. Raises ConfigError where there is no key, and what reading it raises."""
+    """Return the trust status of the configured signing key. Raises ConfigError if there is no signing key."""
     if not signatures.own_key:
         raise no_signing_key()
     return signatures.trusts(signatures.own_key) or NOT_ASKED
 
 
 def find_unsigned(archive: Archive, catalogue: Catalogue) -> tuple[Snapshot, ...]:
-    """Return the snapshots that nobody vouches for, oldest first; where nobody is asked, those without any signature.
+    """Return the snapshots that have no trusted signature, oldest first.
 
-    One that was changed since it was signed is not among them: a person has to name it.
+    If no trusted signers are configured, any signature is sufficient. Snapshots that were modified after signing are
+    excluded, because the user must select them explicitly.
     """
     if archive.store.signatures.are_asked_for:
-        return tuple(each for each in catalogue.unsigned if each.vouching.standing is not Standing.BROKEN)
-    return tuple(each for each in catalogue.snapshots if not _has_signature(archive, each))
+        return tuple(snapshot for snapshot in catalogue.unsigned if snapshot.vouching.standing is not Standing.BROKEN)
+    return tuple(snapshot for snapshot in catalogue.snapshots if not _has_signature(archive, snapshot))
 
 
 def _has_signature(archive: Archive, snapshot: Snapshot) -> bool:
@@ -68,42 +72,47 @@ def _has_signature(archive: Archive, snapshot: Snapshot) -> bool:
 
 
 def find_removed(archive: Archive, catalogue: Catalogue, *, by: str) -> tuple[RemovedSnapshot, ...]:
-    """Return the lines to sign for snapshots that manifests or `newest.json` name and that are gone, oldest first.
+    """Return deletion records to sign for missing snapshots that a manifest or `newest.json` refers to, oldest first.
 
-    None where signers are trusted by name: then one that vanished is looked into by itself.
+    The result is empty if trusted signers are configured, because each missing snapshot must then be investigated.
     """
     if archive.store.signatures.are_asked_for:
         return ()
-    there = {each.summary.id for each in catalogue.snapshots} | {each.name for each in catalogue.unreadable}
-    named = {each.id for snapshot in catalogue.snapshots for each in snapshot.manifest.previous}
-    named |= {each.id for each in unnamed_snapshots(archive)}
-    found = (_unsigned_line(archive, gone, by=by) for gone in sorted(named - there))
-    return tuple(line for line in found if line is not None)
+    existing_ids = {entry.summary.id for entry in catalogue.snapshots} | {entry.name for entry in catalogue.unreadable}
+    referenced_ids = {entry.id for snapshot in catalogue.snapshots for entry in snapshot.manifest.previous}
+    referenced_ids |= {entry.id for entry in unnamed_snapshots(archive)}
+    removals = (_unsigned_line(archive, missing_id, by=by) for missing_id in sorted(referenced_ids - existing_ids))
+    return tuple(removal for removal in removals if removal is not None)
 
 
 def _unsigned_line(archive: Archive, name: str, *, by: str) -> RemovedSnapshot | None:
-    """Return the line of a snapshot that is gone, for us to sign; None where we did, or where `name` is no id. An
-    earlier release left none, and then only the id is known. Raises StoreUnreachable."""
+    """Return the deletion record to sign for a snapshot, or None if it is already signed or `name` is not a valid ID.
+
+    Older releases wrote no deletion records, so a missing record is created from the ID alone. Raises StoreUnreachable
+    if the store does not respond.
+    """
     try:
         snapshot_id = SnapshotId.parse(name)
     except ValueError:
         return None
     try:
-        found = archive.read(RemovedSnapshot, archive.layout.removed_line(snapshot_id))
-        if found.known_key:
+        stored = archive.read(RemovedSnapshot, archive.layout.removed_line(snapshot_id))
+        if stored.known_key:
             return None
-        if (found.record.id, found.record.cluster) == (name, archive.cluster):
-            return found.record
+        if (stored.record.id, stored.record.cluster) == (name, archive.cluster):
+            return stored.record
     except StoreUnreachable:
         raise
     except (StoreError, ManifestInvalid):
-        pass  # there is none, or none that says anything
+        pass  # the record is missing or unusable
     return bare_line(archive, snapshot_id, by=by, reason="deleted before trusted signers were configured")
 
 
 def examine(snapshot: Snapshot, *, ports: VerifyDependencies) -> Examined:
-    """Look at a snapshot: whole where a key opens it, else at its stored bytes. Raises LocalStorageFull, Cancelled,
-    ConfigError."""
+    """Verify a snapshot before signing it. If no key can decrypt it, check only its stored bytes.
+
+    Raises LocalStorageFull, ConfigError or Cancelled.
+    """
     try:
         records = _read_records(snapshot, ports.archive)
     except (StoreError, ManifestInvalid) as error:
@@ -113,7 +122,7 @@ def examine(snapshot: Snapshot, *, ports: VerifyDependencies) -> Examined:
 
 
 def _read_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest]:
-    """Return the digests of the manifest and the proofs, by their names below the folder."""
+    """Return the digests of the manifest and the verification results, by path within the snapshot's folder."""
     folder = archive.layout.folder(snapshot.id)
     digests = {}
     for stored in archive.store.list(folder):
@@ -128,20 +137,20 @@ def _read_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest]:
 
 
 def _problem(outcome: VerifyOutcome) -> str:
-    """Return why nobody should vouch for it: what was compared must have been found as it was written."""
-    unsound = [proof for proof in outcome.proofs if proof.result is not ProofResult.PASSED]
-    if unsound:
-        return "; ".join(f"{proof.level}: {proof.detail}" for proof in unsound)
+    """Return the reason why the snapshot must not be signed, or an empty string if all checks passed."""
+    failures = [verification for verification in outcome.proofs if verification.result is not ProofResult.PASSED]
+    if failures:
+        return "; ".join(f"{verification.level}: {verification.detail}" for verification in failures)
     if outcome.has_damaged_companions and outcome.companions is not None:
         return f"companion files: {outcome.companions.detail}"
     return ""
 
 
-def vouch_for(examined: Examined, *, by: str, archive: Archive) -> None:
-    """Sign what was seen. Raises StoreError, and what signing raises."""
-    snapshot_id = examined.snapshot.id
-    attestation = Attestation(at=archive.context.clock.now(), by=by, objects=dict(examined.records))
+def vouch_for(candidate: Examined, *, by: str, archive: Archive) -> None:
+    """Write a signed attestation of the candidate's digests. Raises StoreError if the write fails."""
+    snapshot_id = candidate.snapshot.id
+    attestation = Attestation(at=archive.context.clock.now(), by=by, objects=dict(candidate.records))
     archive.write(archive.layout.vouched(snapshot_id), attestation)
-    if examined.outcome is not None and not examined.snapshot.is_proven:
-        record_proofs(archive, snapshot_id, examined.outcome.proofs)
+    if candidate.outcome is not None and not candidate.snapshot.is_proven:
+        record_proofs(archive, snapshot_id, candidate.outcome.proofs)
     archive.emit("snapshot.vouched", snapshot_id=str(snapshot_id), by=by)

@@ -1,19 +1,20 @@
-"""Take one snapshot: from the choice of a member to the manifest that makes it exist.
+"""Takes a snapshot, from choosing a member to committing the manifest.
 
-1. Remove scratch files that killed processes left behind.
-2. Gather the companions, where some are asked for (companions.py).
-3. Ask the members, and choose who serves (domain/snapshots/member_choice.py).
-4. Make sure that the prefix belongs to this cluster (claim.py): by its id, and before step 6 by what the member sent.
-5. Try one member after another (attempt.py): a member that fails is left for the next one, a store or a disk that fails
-   ends the run, because no other member would change it. A damaged database is tried on one other member: two of them
-   are a finding of their own. Where the connection to the only member broke, 3 to 5 begin anew. The API server's key
-   files are tried on its plain copy (expectations.py), the log of changes is compared with it
-   (workflows/changes/compare.py), and its member list with the cluster's (domain/health/membership.py).
-6. Write the companions and the proofs, then the manifest (commit.py).
+1. Remove scratch files left by killed processes.
+2. Collect the companion files, if any are configured (companions.py).
+3. Query the members and choose the source (domain/snapshots/member_choice.py).
+4. Check that the store prefix belongs to this cluster (claim.py): by ID now, and by content before step 6.
+5. Try the members in turn (attempt.py). Test the API server's encryption keys against the received database, and
+   compare it with the change log and the live member list.
+6. Write the companion files, the verification results and finally the manifest (commit.py).
 
-Until step 6 nothing is visible, whatever goes wrong and wherever. A proof that *failed* against live members does not
-stop the commit: the copy is sound in itself and may be the last good one of a cluster that is falling apart. It is
-recorded as failed, so that the snapshot does not pass for a proven one, and the outcome says so.
+If a member fails, the next one is tried. A store or disk failure stops the run, because another member would not help.
+A second damaged database also stops it, because that indicates a wider problem. If the connection to the only member
+breaks, steps 3 to 5 are repeated.
+
+Nothing is visible in the store before step 6. A snapshot that does not match the live members is still committed,
+because it may be the last good copy of a failing cluster. The failed verification is recorded and reported in the
+outcome.
 """
 
 from __future__ import annotations
@@ -87,9 +88,10 @@ class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol
 
 @dataclass(frozen=True, slots=True)
 class SnapshotOrder:
-    """What is asked for. `endpoint` names the member; None: the best one. `reason` is a word for the manifest.
+    """The parameters for taking a snapshot.
 
-    `cluster_id` is the etcd cluster that is meant where the endpoints lead to several; None: the store's marker says it.
+    `reason` is recorded in the manifest. `endpoint` selects the source member, which is chosen automatically by
+    default. If the endpoints point to several clusters, `cluster_id` selects one instead of the store's marker.
     """
 
     reason: str
@@ -104,7 +106,7 @@ class SnapshotOrder:
 
 @dataclass(frozen=True, slots=True)
 class FailedAttempt:
-    """A member that was tried in vain."""
+    """A failed attempt to take a snapshot from one member."""
 
     member: str
     endpoint: str
@@ -115,7 +117,10 @@ class FailedAttempt:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotOutcome:
-    """A committed snapshot, and how it came about. `phases` overlap: their seconds add up to more than the whole."""
+    """A committed snapshot and the details of the run that took it.
+
+    The phases overlap, so their durations can add up to more than `duration_seconds`.
+    """
 
     snapshot: Snapshot
     choice: MemberChoice
@@ -125,28 +130,28 @@ class SnapshotOutcome:
     warnings: tuple[str, ...]
     duration_seconds: float
     usage: UsageTable | None = None
-    """With all names, whatever the manifest may have."""
+    """The space usage of the database, including any names that the manifest omits."""
 
     @property
     def failed_proofs(self) -> tuple[Proof, ...]:
-        """Proofs that were carried out and whose answer is no; any of them means that a human must act."""
-        return tuple(p for p in self.snapshot.proofs if p.result is ProofResult.FAILED)
+        """The verifications that failed. Each one requires the user's attention."""
+        return tuple(verification for verification in self.snapshot.proofs if verification.result is ProofResult.FAILED)
 
 
 def take_snapshot(
-    order: SnapshotOrder, *, ports: TakeSnapshotDependencies, hooks: SnapshotHooks = NO_HOOKS
+    request: SnapshotOrder, *, ports: TakeSnapshotDependencies, hooks: SnapshotHooks = NO_HOOKS
 ) -> SnapshotOutcome:
-    """Take a snapshot and return it with its proofs.
+    """Take, verify and commit a snapshot.
 
-    Raises NoUsableMember or the only member's own error, SnapshotDamaged, ForeignCluster, StoreError,
-    LocalStorageFull, Cancelled; in each case nothing is visible in the store.
+    Raises NoUsableMember (or the member's error if there is only one), SnapshotDamaged, ForeignCluster, StoreError,
+    LocalStorageFull or Cancelled. A failed run leaves no visible snapshot in the store.
     """
-    return _Run(order, ports, hooks, ports.context.clock.monotonic()).carry_out()
+    return _Run(request, ports, hooks, ports.context.clock.monotonic()).carry_out()
 
 
 @dataclass(slots=True)
 class _Run:
-    """One run: its order, its ports, and what has been learnt so far."""
+    """The state of one `take_snapshot` call."""
 
     order: SnapshotOrder
     ports: TakeSnapshotDependencies
@@ -167,9 +172,9 @@ class _Run:
         for name in self.ports.scratch.sweep():  # 1
             self.ports.archive.emit("scratch.swept", level="warning", file=name)
         self.gathered = self._gather()  # 2
-        choice, listed, received = self._receive()  # 3 to 5
+        choice, member_list, received = self._receive()  # 3 to 5
         self.warnings += received.source.warnings
-        snapshot = self._commit(received, listed)  # 6
+        snapshot = self._commit(received, member_list)  # 6
         return SnapshotOutcome(
             snapshot=snapshot,
             choice=choice,
@@ -182,12 +187,12 @@ class _Run:
         )
 
     def _receive(self) -> tuple[MemberChoice, MemberList | None, Received]:
-        """Return what a member sent, and the choice.
+        """Choose a member and receive its snapshot.
 
-        Where the connection to the only one broke, members are looked at anew: it may be back, or its address may lead
-        to another one. So they are after a member was being defragmented, which is waited for.
+        The members are queried again after waiting for a defragmentation. They are also queried again if the connection
+        to the only member breaks, because it may have restarted or its address may now reach another member.
         """
-        broken: MemberUnreachable | None = None
+        connection_error: MemberUnreachable | None = None
         has_waited = False
         while True:
             with observe_members(
@@ -196,7 +201,7 @@ class _Run:
                 try:
                     choice = self._choose(live)  # 3
                 except EtcdError as error:
-                    raise broken or error from error.__cause__
+                    raise connection_error or error from error.__cause__
                 self.claim = claim_for(
                     choice.candidates[0].status.cluster_id,
                     claimed_by=self.order.taken_by,
@@ -207,33 +212,33 @@ class _Run:
                     has_waited = True
                     continue
                 self.warnings += self.claim.warnings
-                if broken is None:
+                if connection_error is None:
                     self.phases.append(Phase("choosing", self._seconds_since(self.begun)))
                 try:
                     received = self._try_members(choice, live)  # 5
                 except MemberUnreachable as error:
                     if len(choice.candidates) > 1 or len(self.failed) >= self.ports.limits.attempts:
                         raise
-                    broken = error
+                    connection_error = error
                 else:
                     self._compare_members(received, live)
                     self._warn_of_downgrade(received)
                     self._warn_if_stale(received, live)
                     return choice, live.member_list, received
 
-    def _seconds_since(self, begun: float) -> float:
-        return self.ports.context.clock.monotonic() - begun
+    def _seconds_since(self, started: float) -> float:
+        return self.ports.context.clock.monotonic() - started
 
     def _gather(self) -> GatheredFiles | None:
-        """Return the companions, with a warning for each that is missing; None where none are asked for."""
+        """Collect the companion files and warn about missing ones. Return None if none are configured."""
         if self.ports.companions is None:
             return None
-        begun = self.ports.context.clock.monotonic()
+        started = self.ports.context.clock.monotonic()
         gathered = gather_companions(self.ports.companions, encoder=self.ports.encoder, context=self.ports.context)
         for missing in gathered.missing:
             self.warnings.append(f"companion file {missing.name} is missing: {missing.reason}")
             self.ports.archive.emit("companions.missing", level="warning", file=missing.name, reason=missing.reason)
-        self.phases.append(Phase("gathering companions", self._seconds_since(begun), gathered.total_bytes))
+        self.phases.append(Phase("gathering companions", self._seconds_since(started), gathered.total_bytes))
         return gathered
 
     def _choose(self, live: LiveCluster) -> MemberChoice:
@@ -244,33 +249,34 @@ class _Run:
             max_applied_lag=self.ports.limits.max_applied_lag,
             named_endpoint=self.order.endpoint,
         )
-        for refused in choice.refused:
+        for rejected in choice.refused:
             self.ports.archive.emit(
                 "snapshot.member_refused",
                 level="warning",
-                member=refused.observed.label,
-                endpoint=refused.observed.endpoint,
-                reason=refused.reason,
+                member=rejected.observed.label,
+                endpoint=rejected.observed.endpoint,
+                reason=rejected.reason,
             )
-        self.ports.context.raise_if_cancelled()  # then no member answered because none was waited for
+        self.ports.context.raise_if_cancelled()  # do not report a cancellation as unresponsive members
         if not choice.candidates:
             raise no_candidate(choice, platform=self.order.platform)
         return choice
 
     def _try_members(self, choice: MemberChoice, live: LiveCluster) -> Received:
-        tried = choice.candidates[: self.ports.limits.attempts]
-        damaged = 0
-        for candidate in tried:
-            begun = self.ports.context.clock.monotonic()
+        candidates = choice.candidates[: self.ports.limits.attempts]
+        damaged_count = 0
+        for candidate in candidates:
+            started = self.ports.context.clock.monotonic()
             number = len(self.failed) + 1
             try:
                 received = self._attempt(candidate, live, number)
             except ForeignCluster:  # all members have the same data
                 raise
             except (EtcdError, SnapshotDamaged, Busy) as error:
-                damaged += isinstance(error, SnapshotDamaged)
-                self._note_failure(candidate, error, number, self._seconds_since(begun))
-                if candidate is tried[-1] or damaged == _DAMAGED_TRIES:
+                if isinstance(error, SnapshotDamaged):
+                    damaged_count += 1
+                self._note_failure(candidate, error, number, self._seconds_since(started))
+                if candidate is candidates[-1] or damaged_count == _DAMAGED_TRIES:
                     raise self._given_up(error) from error
             else:
                 self.phases += received.phases
@@ -290,13 +296,14 @@ class _Run:
         for warning in candidate.warnings:
             self.ports.archive.emit("snapshot.warning", level="warning", member=observed.label, reason=warning)
         snapshot_id = SnapshotId.create(context.clock.now(), context.tokens.token())
-        is_unsure = self.claim is not None and self.claim.refusal is not None
-        hooks = replace(self.hooks, look_into=self._look_into, looks_first=is_unsure)
+        is_unknown_cluster = self.claim is not None and self.claim.refusal is not None
+        hooks = replace(self.hooks, look_into=self._look_into, looks_first=is_unknown_cluster)
         return Attempt(self.ports, hooks, snapshot_id, candidate, live).carry_out()
 
     def _look_into(self, plain: Path) -> None:
-        """See what the plain file expects, and whether it is of this cluster; show it to whom it was promised, and try
-        the key files."""
+        """Record the database's expectations, confirm prefix ownership, run the caller's hook and test the key
+        files.
+        """
         cluster = self.ports.archive.cluster
         self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.ports.context)
         if self.claim is not None:
@@ -310,14 +317,14 @@ class _Run:
             )
 
     def _compare_members(self, received: Received, live: LiveCluster) -> None:
-        """Find out whom the database's own member list is wrong about, and warn of what an upgrade would make of it."""
+        """Find errors in the database's stored member list, and warn about their effect on an upgrade."""
         source = received.source
         stored = received.status.stored_members(own_id=source.status.member_id or None)
         if live.member_list is None:
             self.misrecorded = stored.misrecorded()
             return
         members = list(live.member_list.members)
-        if stored.misrecorded(members):  # one that was added meanwhile is in the file, and not yet in that list
+        if stored.misrecorded(members):  # refresh the list, because a member may have been added during the snapshot
             connection = live.connections[source.observed.endpoint]
             try:
                 members += connection.member_list(linearizable=False, deadline=self.ports.limits.call_deadline).members
@@ -325,8 +332,8 @@ class _Run:
                 members += stored.members
         self.misrecorded = stored.misrecorded(members)
         version = EtcdVersion.parse(source.status.version)
-        commands = platform_named(self.order.platform)
-        for advice in advise(self.misrecorded, owner=source.observed.label, version=version, commands=commands):
+        platform = platform_named(self.order.platform)
+        for advice in advise(self.misrecorded, owner=source.observed.label, version=version, commands=platform):
             if not advice.is_note:
                 self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
@@ -343,15 +350,15 @@ class _Run:
             )
 
     def _warn_of_downgrade(self, received: Received) -> None:
-        """An etcd 3.5 that is restored from this snapshot does not start."""
+        """Warn about an unfinished downgrade, because etcd 3.5 cannot start from a snapshot that records one."""
         if received.status.downgrade_to is not None:
             # Imported here so that an ordinary snapshot does not load the health rules.
             from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415
 
             version = EtcdVersion.parse(received.source.status.version)
-            commands = platform_named(self.order.platform)
-            found = describe_downgrade(received.status.downgrade_to, running=version, commands=commands)
-            self.warnings.append(hint(f"{found.summary}.", found.next_step))
+            platform = platform_named(self.order.platform)
+            advice = describe_downgrade(received.status.downgrade_to, running=version, commands=platform)
+            self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
     def _note_failure(self, candidate: RankedMember, error: EtcdDrError, number: int, seconds: float) -> None:
         observed = candidate.observed
@@ -368,44 +375,46 @@ class _Run:
         )
 
     def _given_up(self, error: EtcdDrError) -> EtcdDrError:
-        is_refused_by_all = isinstance(error, AccessDenied) and {f.code for f in self.failed} == {error.code}
-        is_one_address = len({f.endpoint for f in self.failed}) == 1
-        if is_one_address or isinstance(error, SnapshotDamaged) or is_refused_by_all:
+        is_denied_by_all = isinstance(error, AccessDenied) and {attempt.code for attempt in self.failed} == {error.code}
+        is_one_address = len({attempt.endpoint for attempt in self.failed}) == 1
+        if is_one_address or isinstance(error, SnapshotDamaged) or is_denied_by_all:
             return error
         return NoUsableMember(
             f"{len(self.failed)} members failed to serve a snapshot "
-            f"({'; '.join(f'{each.member}: {each.reason}' for each in self.failed)})",
+            f"({'; '.join(f'{attempt.member}: {attempt.reason}' for attempt in self.failed)})",
             subject=self.ports.archive.cluster,
             next_step=hint("No snapshot was stored. Check the health of the members:", ShellCommand("etcd-dr health")),
-            context={f.member: f"{f.reason} ({f.code})" for f in self.failed},
+            context={attempt.member: f"{attempt.reason} ({attempt.code})" for attempt in self.failed},
         )
 
-    def _commit(self, received: Received, listed: MemberList | None) -> Snapshot:
-        ports = self.ports
+    def _commit(self, received: Received, member_list: MemberList | None) -> Snapshot:
+        dependencies = self.ports
         gathered = self.gathered
-        begun = ports.context.clock.monotonic()
+        started = dependencies.context.clock.monotonic()
         companions = None
         if gathered is not None:
             try:
-                companions = store_companions(ports.archive, received.snapshot_id, gathered, encoder=ports.encoder)
+                companions = store_companions(
+                    dependencies.archive, received.snapshot_id, gathered, encoder=dependencies.encoder
+                )
             except (StoreError, Cancelled):
-                discard_folder(ports.archive, received.snapshot_id)
+                discard_folder(dependencies.archive, received.snapshot_id)
                 raise
-        guarantees = ports.archive.store.guarantees()
+        guarantees = dependencies.archive.store.guarantees()
         if not guarantees.put_if_absent:
             self.warnings.append(f"the store does not support conditional writes: {guarantees.detail}")
             self.ports.archive.emit("store.unconditional_commit", level="warning", reason=guarantees.detail)
         snapshot = commit_snapshot(
-            ports.archive,
-            self._manifest(received, listed, companions),
+            dependencies.archive,
+            self._manifest(received, member_list, companions),
             received.proofs,
             confirm=self.hooks.confirm,
         )
-        self.phases.append(Phase("committing", self._seconds_since(begun)))
-        if (closed := closed_secrets(self.key_files)) is not None:
-            self.warnings.append(hint(f"{closed.summary}.", closed.next_step))
+        self.phases.append(Phase("committing", self._seconds_since(started)))
+        if (key_problem := closed_secrets(self.key_files)) is not None:
+            self.warnings.append(hint(f"{key_problem.summary}.", key_problem.next_step))
             self.ports.archive.emit(
-                "key_files.do_not_open", level="warning", file=closed.files[0], reason=closed.summary
+                "key_files.do_not_open", level="warning", file=key_problem.files[0], reason=key_problem.summary
             )
         manifest = snapshot.manifest
         if not snapshot.vouching.is_enough:
@@ -424,32 +433,35 @@ class _Run:
         self._report(snapshot, received.source.observed.label)
         return snapshot
 
-    def _manifest(self, received: Received, listed: MemberList | None, companions: CompanionsFacts | None) -> Manifest:
-        order = self.order
+    def _manifest(
+        self, received: Received, member_list: MemberList | None, companions: CompanionsFacts | None
+    ) -> Manifest:
+        request = self.order
         status = received.source.status
         observed = received.source.observed
-        is_talos = platform_named(order.platform).has_machine_api
+        is_talos = platform_named(request.platform).has_machine_api
         return Manifest(
             id=str(received.snapshot_id),
             cluster=self.ports.archive.cluster,
             taken_at=received.snapshot_id.taken_at,
             finished_at=self.ports.context.clock.now(),
-            taken_by=order.taken_by,
+            taken_by=request.taken_by,
             tool_version=__version__,
-            reason=order.reason,
+            reason=request.reason,
             duration_seconds=round(self._seconds_since(self.begun), 3),
             source=SourceFacts(
                 kind="talos" if is_talos else "etcd",
-                cluster_id=None if is_talos else id_text(status.cluster_id),  # Talos does not tell etcd's
+                cluster_id=None if is_talos else id_text(status.cluster_id),  # Talos does not report the cluster ID
                 member_id=id_text(status.member_id) if status.member_id else None,
                 member_name=observed.member.name if observed.member else None,
                 endpoint=observed.endpoint,
                 etcd_version=status.version or None,
-                platform=order.platform,
+                platform=request.platform,
             ),
             topology=topology_of(
                 correct_members(
-                    listed.members if listed and listed.members else received.status.members, self.misrecorded
+                    member_list.members if member_list and member_list.members else received.status.members,
+                    self.misrecorded,
                 )
             ),
             database=database_facts(
@@ -461,9 +473,9 @@ class _Run:
             stored_size_bytes=received.stored.size_bytes,
             stages=self.ports.encoder.stages,
             commit="conditional" if self.ports.archive.store.guarantees().put_if_absent else "unconditional",
-            fencing=order.fencing,
-            is_confirmed=order.accept_new_cluster_id and SAFETY_LABEL not in order.labels,
-            labels=dict(order.labels),
+            fencing=request.fencing,
+            is_confirmed=request.accept_new_cluster_id and SAFETY_LABEL not in request.labels,
+            labels=dict(request.labels),
             companions=companions,
             key_files=self.key_files,
             expects=self._expectations(),
@@ -474,7 +486,7 @@ class _Run:
         )
 
     def _expectations(self) -> Expectations | None:
-        """Return what the world has to be like where this snapshot wakes up; None: nothing is known of it."""
+        """Return the environment that the snapshot needs after a restore, or None if it is unknown."""
         if self.gathered is None:
             return self.expects
         # Imported here so that a snapshot without companion files does not load the node models.
@@ -484,7 +496,6 @@ class _Run:
         return (self.expects or Expectations()).replace(nodes=nodes)
 
     def _report(self, snapshot: Snapshot, member: str) -> None:
-        """Emit the one canonical line of the run."""
         manifest = snapshot.manifest
         level = snapshot.level
         self.ports.archive.emit(
@@ -496,7 +507,10 @@ class _Run:
             bytes=manifest.database.size_bytes,
             stored_bytes=manifest.stored_size_bytes,
             proven=level.value if level else None,
-            failed_proofs=", ".join(p.level for p in snapshot.proofs if p.result is ProofResult.FAILED) or None,
+            failed_proofs=", ".join(
+                verification.level for verification in snapshot.proofs if verification.result is ProofResult.FAILED
+            )
+            or None,
             attempt=len(self.failed) + 1,
             duration_seconds=round(self._seconds_since(self.begun), 3),
         )

@@ -1,14 +1,13 @@
-"""Verify a stored snapshot again, as far as what is at hand allows, and append what was found as proofs.
+"""Verifies a stored snapshot and records the results.
 
-- `stored`: always. The object is read whole and its digest compared with the manifest.
-- `intact`: where the object can be opened. It is decoded to a scratch file in the same pass; digest, trailer, every
-  page, and the manifest's own numbers are compared.
-- `consistent`: where members are at hand and still hold the file's revision; members compact, so this is rarely
-  possible for an old snapshot.
+- `stored` always runs. It reads the complete object and compares its digest with the manifest.
+- `intact` runs if the object can be decrypted. The same pass decodes it to a scratch file, and the digest, the
+  checksum, every page and the statistics in the manifest are checked.
+- `consistent` runs if live members still have the snapshot's revision. Compaction usually rules this out for old
+  snapshots.
 
-A level that could not be carried out is said with its reason and is no finding: a wrong identity damages nothing.
-Damage is a value as well (`is_damaged`); only a store that cannot be asked at all ends in an error of its own kind, as
-a proof that is inconclusive.
+A level that cannot run, for example because of a wrong key, is reported as skipped and does not count as damage. Damage
+is reported in the result instead of being raised. An unreachable store gives an inconclusive result.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ class VerifyDependencies(KeyFileDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NotMade:
-    """A level that was asked for and could not be carried out."""
+    """A verification level that was requested but could not run."""
 
     level: ProofLevel
     code: str
@@ -73,11 +72,14 @@ class NotMade:
 
 @dataclass(frozen=True, slots=True)
 class VerifyOutcome:
-    """What was found. `snapshot` is the one that was given, with the new proofs.
+    """The result of verifying a snapshot.
 
-    `refusal` is what the store said where they could not be kept. `companions` says whether the files beside the
-    database are those that were written; None: there are none. `key_files`: how many encrypted values the API server's
-    key files open, tried now where the snapshot can be opened, else when it was taken.
+    Attributes:
+        snapshot: The snapshot, including the new verifications.
+        store_error: The error if the verifications could not be stored.
+        companions: The integrity check of the companion files, or None if the snapshot has none.
+        key_files: How many values the API server's encryption keys decrypt. If the snapshot could not be opened,
+            these results come from the manifest.
     """
 
     snapshot: Snapshot
@@ -88,35 +90,35 @@ class VerifyOutcome:
     companions: StoredAnswer | None = None
     key_files: tuple[KeyFileTrial, ...] = ()
     changes: ProvenChanges | None = None
-    """Whether the log of changes leads to it, where that was tried (`prove_changes`)."""
+    """The result of `verify_changes`, or None if the change log was not checked."""
 
     @property
     def not_recorded(self) -> str | None:
-        """Why the proofs could not be kept in the store; None: they were kept, or not meant to be."""
+        """The error message if the verifications could not be stored, or None otherwise."""
         return str(self.refusal) if self.refusal is not None else None
 
     @property
     def has_damaged_companions(self) -> bool:
-        """Whether the files beside the database are not those that were written; the database may be sound."""
+        """Whether the companion files are damaged. The database itself may still be intact."""
         return self.companions is not None and self.companions.result is ProofResult.FAILED
 
     @property
     def has_wrong_changes(self) -> bool:
-        """Whether the log of changes does not lead to this snapshot, which may be sound."""
+        """Whether the change log fails to reproduce this snapshot. The snapshot itself may still be intact."""
         return self.changes is not None and self.changes.result is ProofResult.FAILED
 
     @property
     def is_damaged(self) -> bool:
-        return any(p.result is ProofResult.FAILED for p in self.proofs)
+        return any(verification.result is ProofResult.FAILED for verification in self.proofs)
 
 
 def verify_snapshot(
     snapshot: Snapshot, *, up_to: ProofLevel, ports: VerifyDependencies, record: bool = True
 ) -> VerifyOutcome:
-    """Verify a snapshot up to a level (`stored`, `intact` or `consistent`) and return what was found.
+    """Verify a snapshot up to the given level (`stored`, `intact` or `consistent`).
 
-    With `record`, conclusive proofs are appended to the store; one that refuses is told in the outcome. Raises
-    LocalStorageFull, Cancelled, ConfigError.
+    If `record` is set, conclusive results are written to the store, and a failed write is reported in the outcome.
+    Raises LocalStorageFull, ConfigError or Cancelled.
     """
     return _Verification(snapshot, up_to, ports).carry_out(record=record)
 
@@ -132,24 +134,24 @@ class _Verification:
 
     def carry_out(self, *, record: bool) -> VerifyOutcome:
         clock = self.ports.context.clock
-        begun = clock.monotonic()
+        started = clock.monotonic()
         if self.up_to is ProofLevel.STORED:
             self._prove_stored(self._read_back())
         else:
             self._open_and_prove()
         facts = self.manifest.companions
         companions = None
-        refusal = None
-        if facts is not None:  # compared, and no proof: they say nothing about the database
+        store_error = None
+        if facts is not None:  # companion files are checked, but do not affect the database's verification
             companions = check_companions(self.ports.archive, self.snapshot.id, facts)
         if record:
-            refusal = record_proofs(self.ports.archive, self.snapshot.id, self.proofs)
+            store_error = record_proofs(self.ports.archive, self.snapshot.id, self.proofs)
         outcome = VerifyOutcome(
             snapshot=self.snapshot.with_records(proofs=(*self.snapshot.proofs, *self.proofs)),
             proofs=tuple(self.proofs),
             not_made=tuple(self.not_made),
-            refusal=refusal,
-            duration_seconds=clock.monotonic() - begun,
+            refusal=store_error,
+            duration_seconds=clock.monotonic() - started,
             companions=companions,
             key_files=self.manifest.key_files if self.key_files is None else self.key_files,
         )
@@ -161,13 +163,15 @@ class _Verification:
         return self.snapshot.manifest
 
     def _open_and_prove(self) -> None:
-        """Decode the object to a scratch file and prove on it, or fall back to the bytes as they are stored."""
-        ports = self.ports
+        """Decode the snapshot to a scratch file and verify it. If it cannot be decoded, check only the stored bytes."""
+        dependencies = self.ports
         manifest = self.manifest
-        with ports.scratch.create(expected_bytes=manifest.database.size_bytes) as scratch:
+        with dependencies.scratch.create(expected_bytes=manifest.database.size_bytes) as scratch:
             try:
-                with ports.context.phase("reading", total_bytes=manifest.stored_size_bytes):
-                    decoded = decode_stored(ports.archive, manifest, scratch.append, decoder=ports.decoder)
+                with dependencies.context.phase("reading", total_bytes=manifest.stored_size_bytes):
+                    decoded = decode_stored(
+                        dependencies.archive, manifest, scratch.append, decoder=dependencies.decoder
+                    )
             except (IdentityMissing, DecryptionFailed, UnsupportedFormat) as error:
                 self._prove_stored(self._read_back())
                 self._leave_out(error)
@@ -187,22 +191,22 @@ class _Verification:
             status = self._prove_intact(file, decoded)
             if status is not None:
                 self._keep_expectations(scratch.path)
-                self.key_files = try_stored_key_files(scratch.path, manifest, ports=ports)
+                self.key_files = try_stored_key_files(scratch.path, manifest, ports=dependencies)
             if status is not None and self.up_to is ProofLevel.CONSISTENT:
                 self._prove_consistent(file, status)
 
     def _keep_expectations(self, plain: Path) -> None:
-        """Add to the proof what the snapshot expects of its surroundings, unless its manifest says so.
+        """Add the snapshot's expected environment to the latest verification if it differs from the manifest.
 
-        Each proof has it: of several, a catalogue reads the newest of a level alone.
+        Every verification repeats this data, because the catalog reads only the newest verification of each level.
         """
-        ports = self.ports
+        dependencies = self.ports
         known = self.snapshot.expects
-        found = find_expectations(
-            plain, cluster=self.manifest.cluster, login=ports.login, context=ports.context, known=known
+        expectations = find_expectations(
+            plain, cluster=self.manifest.cluster, login=dependencies.login, context=dependencies.context, known=known
         )
-        if found != self.manifest.expects:
-            self.proofs[-1] = self.proofs[-1].replace(expects=found)
+        if expectations != self.manifest.expects:
+            self.proofs[-1] = self.proofs[-1].replace(expects=expectations)
 
     def _read_back(self) -> StoredAnswer:
         manifest = self.manifest
@@ -212,30 +216,30 @@ class _Verification:
         with archive.context.phase("reading", total_bytes=size_bytes):
             return read_back(archive, key, digest=manifest.stored_digest, size_bytes=size_bytes, is_shown=True)
 
-    def _prove_stored(self, answer: StoredAnswer) -> None:
-        self.proofs.append(answer.as_proof(at=self.ports.context.clock.now(), plain_digest=self.manifest.plain_digest))
+    def _prove_stored(self, check: StoredAnswer) -> None:
+        self.proofs.append(check.as_proof(at=self.ports.context.clock.now(), plain_digest=self.manifest.plain_digest))
 
     def _prove_intact(self, file: PlainFile, decoded: Decoded) -> DatabaseStatus | None:
-        """Append the proof and return the status of an intact database that is the manifest's."""
+        """Add the `intact` verification. Return the database's status if it passed, or None otherwise."""
         trailer_verified = self.manifest.trailer_digest is None
-        proof, status = prove_intact(file, trailer_verified=trailer_verified, context=self.ports.context)
+        verification, status = prove_intact(file, trailer_verified=trailer_verified, context=self.ports.context)
         problem = decoded.problem(self.manifest)
         contradictions = _contradictions(status, self.manifest, decoded.plain_bytes) if status else ()
         if problem is not None:
-            proof = _failed(proof, problem.message, ("plain.digest",))
+            verification = _failed(verification, problem.message, ("plain.digest",))
         elif contradictions:
             detail = f"the database does not match its manifest: {'; '.join(contradictions)}"
-            proof = _failed(proof, detail, contradictions)
-        self.proofs.append(proof)
-        return status if proof.passed else None
+            verification = _failed(verification, detail, contradictions)
+        self.proofs.append(verification)
+        return status if verification.passed else None
 
     def _prove_consistent(self, file: PlainFile, status: DatabaseStatus) -> None:
-        ports = self.ports
+        dependencies = self.ports
         source = self.manifest.source
-        if ports.etcd is None:
+        if dependencies.etcd is None:
             self.not_made.append(NotMade(ProofLevel.CONSISTENT, "etcd.none", "no etcd endpoints were specified"))
             return
-        with observe_members(ports.etcd, deadline=ports.limits.call_deadline) as live:
+        with observe_members(dependencies.etcd, deadline=dependencies.limits.call_deadline) as live:
             cluster_id = parse_id_text(source.cluster_id)
             if cluster_id is None or cluster_id not in live.cluster_ids:
                 code = "etcd.foreign_cluster"
@@ -244,33 +248,34 @@ class _Verification:
                     if source.cluster_id
                     else "the snapshot's cluster ID is unknown"
                 )
-                refused = next((m for m in live.members if m.failure is not None and m.failure.is_refusal), None)
-                if refused is not None and refused.failure is not None:
-                    does = refused.failure.what_it_does
-                    why = refused.failure.message
-                    code = refused.failure.code
-                    reason = f"{refused.label} {does}: {why}"
+                rejecting_member = next(
+                    (member for member in live.members if member.failure is not None and member.failure.is_refusal),
+                    None,
+                )
+                if rejecting_member is not None and rejecting_member.failure is not None:
+                    failure = rejecting_member.failure
+                    code = failure.code
+                    reason = f"{rejecting_member.label} {failure.what_it_does}: {failure.message}"
                 self.not_made.append(NotMade(ProofLevel.CONSISTENT, code, reason))
                 return
-            proof = prove_consistent(
+            verification = prove_consistent(
                 file,
                 status,
                 live,
                 cluster_id=cluster_id,
                 source_id=parse_id_text(source.member_id),
-                limits=ports.limits,
-                context=ports.context,
+                limits=dependencies.limits,
+                context=dependencies.context,
             )
-        self.proofs.append(proof)
+        self.proofs.append(verification)
 
     def _leave_out(self, error: EtcdDrError) -> None:
-        """Say why the levels above `stored` were not made."""
+        """Mark the requested levels above `stored` as skipped because of `error`."""
         levels = [level for level in ProofLevel if ProofLevel.INTACT.rank <= level.rank <= self.up_to.rank]
         self.not_made += [NotMade(level, error.code, error.message) for level in levels]
 
     def _report(self, outcome: VerifyOutcome) -> None:
-        """Emit the one canonical line of the verification."""
-        results = {p.level.value: p.result.value for p in outcome.proofs}
+        results = {verification.level.value: verification.result.value for verification in outcome.proofs}
         self.ports.archive.emit(
             "snapshot.verified",
             level="error" if outcome.is_damaged else "info",
@@ -278,19 +283,19 @@ class _Verification:
             bytes=self.manifest.stored_size_bytes,
             duration_seconds=round(outcome.duration_seconds, 3),
             **results,
-            **{level.level.value: f"not made: {level.code}" for level in outcome.not_made},
+            **{skipped.level.value: f"not made: {skipped.code}" for skipped in outcome.not_made},
         )
 
 
 def _contradictions(status: DatabaseStatus, manifest: Manifest, plain_bytes: int) -> tuple[str, ...]:
-    found = database_facts(status, size_bytes=plain_bytes)
-    written = manifest.database
+    actual = database_facts(status, size_bytes=plain_bytes)
+    expected = manifest.database
     return tuple(
-        f"manifest.{name}: the file has {getattr(found, name)}, but the manifest has {getattr(written, name)}"
+        f"manifest.{name}: the file has {getattr(actual, name)}, but the manifest has {getattr(expected, name)}"
         for name in _SAME_IN_FILE_AND_MANIFEST
-        if getattr(found, name) != getattr(written, name)
+        if getattr(actual, name) != getattr(expected, name)
     )
 
 
-def _failed(proof: Proof, detail: str, findings: tuple[str, ...]) -> Proof:
-    return proof.replace(result=ProofResult.FAILED, detail=detail, findings=(*findings, *proof.findings))
+def _failed(verification: Proof, detail: str, findings: tuple[str, ...]) -> Proof:
+    return verification.replace(result=ProofResult.FAILED, detail=detail, findings=(*findings, *verification.findings))

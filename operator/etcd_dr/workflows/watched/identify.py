@@ -41,7 +41,7 @@ def read_head(chunks: Iterator[bytes]) -> bytes:
 
 
 def identify_head(head: bytes, *, ports: UnwrapDependencies) -> Content | None:
-    """Return the content of a file from its first bytes, or None if the whole file is needed."""
+    """Identify a file's content type from its first bytes. Return None if the complete file is needed."""
     for _ in range(MAX_LAYERS):
         kind = _recognize(head)
         if not kind.is_layer:
@@ -55,13 +55,13 @@ def identify_head(head: bytes, *, ports: UnwrapDependencies) -> Content | None:
 
 
 def identify_file(path: Path, *, ports: UnwrapDependencies) -> Content:
-    """Return the content of a local file. Raises LocalStorageFull, ToolMissing, ToolFailed and Cancelled."""
+    """Identify the content type of a local file. Raises LocalStorageFull, ToolMissing, ToolFailed or Cancelled."""
     with path.open("rb") as file:
         return _identify(_read(file), ports, depth=0)
 
 
-def _identify(chunks: Iterator[bytes], ports: UnwrapDependencies, *, depth: int) -> Content:
-    stream = _Stream(chunks, ports.context)
+def _identify(chunks: Iterator[bytes], dependencies: UnwrapDependencies, *, depth: int) -> Content:
+    stream = _Stream(chunks, dependencies.context)
     head = read_head(stream)
     kind = _recognize(head)
     if kind.content is Content.DATABASE:
@@ -72,7 +72,7 @@ def _identify(chunks: Iterator[bytes], ports: UnwrapDependencies, *, depth: int)
     elif depth == MAX_LAYERS:
         content = Content.UNSUPPORTED
     else:
-        content = _identify_layer(kind, chain([head], stream), ports, depth=depth + 1)
+        content = _identify_layer(kind, chain([head], stream), dependencies, depth=depth + 1)
     if stream.error is None or content is Content.DATABASE:
         return content
     if isinstance(stream.error, UnsupportedFormat):
@@ -80,30 +80,34 @@ def _identify(chunks: Iterator[bytes], ports: UnwrapDependencies, *, depth: int)
     return Content.UNDECODABLE if len(head) < HEAD_BYTES or content is Content.UNDECODABLE else Content.FAILED_OUTPUT
 
 
-def _identify_layer(kind: FileKind, chunks: Iterator[bytes], ports: UnwrapDependencies, *, depth: int) -> Content:
+def _identify_layer(
+    kind: FileKind, chunks: Iterator[bytes], dependencies: UnwrapDependencies, *, depth: int
+) -> Content:
     if kind.format in _COMPRESSED:
-        return _identify(_decompress(chunks, kind, ports.decoder), ports, depth=depth)
+        return _identify(_decompress(chunks, kind, dependencies.decoder), dependencies, depth=depth)
     if kind.format is FileFormat.FRAMED:
-        return _identify(chain([next(chunks)[kind.start :]], chunks), ports, depth=depth)
-    with ports.scratch.create(expected_bytes=HEAD_BYTES) as scratch:
+        return _identify(chain([next(chunks)[kind.start :]], chunks), dependencies, depth=depth)
+    with dependencies.scratch.create(expected_bytes=HEAD_BYTES) as scratch:
         if kind.format is FileFormat.AGE:
             stages = (StageFacts(name=kind.format.value),)
             try:
-                ports.decoder.decode(chunks, scratch.append, stages=stages, subject="", limit_bytes=MAX_PLAIN_BYTES)
+                dependencies.decoder.decode(
+                    chunks, scratch.append, stages=stages, subject="", limit_bytes=MAX_PLAIN_BYTES
+                )
             except (IdentityMissing, DecryptionFailed, UnsupportedFormat):
                 return Content.ENCRYPTED
             except SnapshotDamaged:
                 return Content.UNDECODABLE
             with scratch.path.open("rb") as file:
-                return _identify(_read(file), ports, depth=depth)
+                return _identify(_read(file), dependencies, depth=depth)
         for chunk in chunks:
             scratch.append(chunk)
         identify_members = _identify_tar_members if kind.format is FileFormat.TAR else _identify_zip_members
-        return _identify_archive(identify_members(scratch.path, ports, depth=depth))
+        return _identify_archive(identify_members(scratch.path, dependencies, depth=depth))
 
 
 def _identify_archive(members: Iterator[tuple[str, Content]]) -> Content:
-    """Return the content of an archive from the names and contents of its members."""
+    """Determine an archive's content type from the names and content types of its members."""
     content: Content | None = None
     try:
         for name, member_content in members:
@@ -120,7 +124,7 @@ def _identify_archive(members: Iterator[tuple[str, Content]]) -> Content:
     return content or Content.FAILED_OUTPUT
 
 
-def _identify_tar_members(path: Path, ports: UnwrapDependencies, *, depth: int) -> Iterator[tuple[str, Content]]:
+def _identify_tar_members(path: Path, dependencies: UnwrapDependencies, *, depth: int) -> Iterator[tuple[str, Content]]:
     with tarfile.open(path, "r:") as archive, path.open("rb") as raw:
         for member in archive:
             if not member.isfile():
@@ -131,14 +135,14 @@ def _identify_tar_members(path: Path, ports: UnwrapDependencies, *, depth: int) 
                 # `extractfile` raises an error instead of returning the start of a truncated member.
                 raw.seek(member.offset_data)
                 file = raw
-            yield member.name, _identify(_read(file, limit_bytes=member.size), ports, depth=depth)
+            yield member.name, _identify(_read(file, limit_bytes=member.size), dependencies, depth=depth)
 
 
-def _identify_zip_members(path: Path, ports: UnwrapDependencies, *, depth: int) -> Iterator[tuple[str, Content]]:
+def _identify_zip_members(path: Path, dependencies: UnwrapDependencies, *, depth: int) -> Iterator[tuple[str, Content]]:
     try:
         archive = zipfile.ZipFile(path)
     except zipfile.BadZipFile:
-        if _damaged_zip_has_database(path, ports, depth=depth):
+        if _damaged_zip_has_database(path, dependencies, depth=depth):
             yield "", Content.DATABASE
         raise
     with archive:
@@ -150,24 +154,26 @@ def _identify_zip_members(path: Path, ports: UnwrapDependencies, *, depth: int) 
             if member.compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
                 yield (
                     member.filename,
-                    _identify_zip_entry(path, member.header_offset, member.compress_size, ports, depth),
+                    _identify_zip_entry(path, member.header_offset, member.compress_size, dependencies, depth),
                 )
             else:
                 yield member.filename, Content.UNSUPPORTED
 
 
-def _damaged_zip_has_database(path: Path, ports: UnwrapDependencies, *, depth: int) -> bool:
+def _damaged_zip_has_database(path: Path, dependencies: UnwrapDependencies, *, depth: int) -> bool:
     """Search the entry headers, because a truncated zip archive has lost the directory at its end."""
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         offset = data.find(_ZIP_ENTRY_SIGNATURE)
         while offset >= 0:
-            if _identify_zip_entry(path, offset, HEAD_BYTES, ports, depth) is Content.DATABASE:
+            if _identify_zip_entry(path, offset, HEAD_BYTES, dependencies, depth) is Content.DATABASE:
                 return True
             offset = data.find(_ZIP_ENTRY_SIGNATURE, offset + 1)
     return False
 
 
-def _identify_zip_entry(path: Path, offset: int, packed_bytes: int, ports: UnwrapDependencies, depth: int) -> Content:
+def _identify_zip_entry(
+    path: Path, offset: int, packed_bytes: int, dependencies: UnwrapDependencies, depth: int
+) -> Content:
     """Decode an entry directly, because `zipfile` returns no data from a small entry with a wrong checksum."""
     with path.open("rb") as file:
         file.seek(max(offset, 0))
@@ -178,8 +184,10 @@ def _identify_zip_entry(path: Path, offset: int, packed_bytes: int, ports: Unwra
         file.seek(file.tell() + name_bytes + extra_bytes)
         chunks = _read(file, limit_bytes=packed_bytes)
         if method == zipfile.ZIP_DEFLATED:
-            chunks = ports.decoder.decompress(_small_slices_first(chunks), stage=StageFacts(name="deflate"), subject="")
-        return _identify(chunks, ports, depth=depth)
+            chunks = dependencies.decoder.decompress(
+                _small_slices_first(chunks), stage=StageFacts(name="deflate"), subject=""
+            )
+        return _identify(chunks, dependencies, depth=depth)
 
 
 def _recognize(head: bytes) -> FileKind:

@@ -1,24 +1,23 @@
-"""Take a file that another tool made into the store, as a snapshot with manifest and proofs like any other.
+"""Imports a backup file from another tool as a regular snapshot, with a manifest and verification results.
 
-1. Unwrap it and see that it is a database of etcd.
-2. Hash the plain file. What is in the store already, and not damaged there, is not imported twice.
-3. Examine it. A damaged one is refused, trailer or not: the store holds nothing that is known to be bad.
-4. Store it through the same code as a snapshot that was just taken, while its bytes are compared with step 2: a running
-   member writes to its own file all the time, and what nothing has examined must not become a snapshot.
-5. Write proofs (`stored`, `intact`) and the manifest.
+1. Unwrap the file and check that it is an etcd database.
+2. Hash the database. If the store already has an undamaged copy, stop.
+3. Check the database, and reject it if it is damaged.
+4. Upload it like a new snapshot, and compare the uploaded bytes with the hash from step 2. A running member writes to
+   its file continuously, and unchecked data must not become a snapshot.
+5. Write the `stored` and `intact` verifications and the manifest.
 
-A file that is watched stays where it is: `FileImport` is made for it without step 4 (look.py).
+External backups that stay in their original location use a subclass of `FileImport` that skips step 4.
 
-- A database without etcd's trailer (copied from a data directory) gets one when it is intact: the SHA-256 of its
-  bytes, as etcd would have sent it. So `etcdutl snapshot restore` takes it without --skip-hash-check. The manifest's
-  label `import.trailer` says that the trailer is ours.
-- Which cluster a file is from cannot be told: the cluster id is not in it. It goes where the caller says, the prefix's
-  marker is left as it is, and members that this cluster never had are a warning.
-- When it was taken is for domain/watched/imported_time.py to say, which would rather ask than guess; the label
-  `import.taken_at` says what told it.
-- A file's name and date may be a copy's. So the newest Lease or Event of Kubernetes in it has a say: nodes and leaders
-  renew their Leases every few seconds, and its time is that of the snapshot to within a minute. Only the newest records
-  are read for it, which takes some milliseconds for a database of any size.
+- A database from a data directory has no trailing checksum. One is appended, so that `etcdutl snapshot restore` works
+  without --skip-hash-check. The label `import.trailer` records this.
+- A database does not contain its cluster ID. The caller chooses the cluster, the store's marker is not changed, and
+  unknown members cause a warning.
+- `imported_time` determines when the snapshot was taken, and fails instead of guessing. The label `import.taken_at`
+  records the source of the time.
+- A file's name and date may come from a later copy, so the newest Kubernetes Lease or Event is also considered. Leases
+  are renewed every few seconds, which dates the snapshot to within a minute. Only the newest records are read, which
+  takes milliseconds.
 """
 
 from __future__ import annotations
@@ -73,17 +72,17 @@ from etcd_dr.workflows.watched.unwrap import (
 )
 
 NOT_A_SNAPSHOT = (SnapshotDamaged, UnsupportedFormat, DecryptionFailed, TimeUnknown)
-"""What is wrong with one file and says nothing about the next."""
+"""Errors that affect only one file, so an import of several files can continue."""
 
 BOOTSTRAP_LABEL = "k3s.bootstrap"
-"""The label that says which server token a restore of a k3s or RKE2 snapshot needs, by what k3s calls it."""
+"""The label that identifies the server token required to restore a k3s or RKE2 snapshot."""
 _BOOTSTRAP = b"/bootstrap/"
 _MOST_TOKENS = 5
 
 _MOST_RECORDS = 5_000
 _ENOUGH_TIMES = 20
 _PROTOBUF = b"k8s\0"
-"""Before what Kubernetes stores as protobuf (runtime.Unknown, k8s.io/apimachinery)."""
+"""The prefix of objects that Kubernetes stores as protobuf (runtime.Unknown in k8s.io/apimachinery)."""
 _CLOCKS_APART = timedelta(minutes=5)
 
 _KINDS = re.compile(rb"/(?:(leases)|(events)|services/endpoints/kube-system|configmaps/kube-system)/")
@@ -91,9 +90,9 @@ _TIMES = {
     b"leases": ((2, 4), (2, 3)),  # coordination.k8s.io/v1: spec.renewTime, spec.acquireTime
     b"events": ((7,), (10,), (6,)),  # core/v1: lastTimestamp, eventTime, firstTimestamp
 }
-"""Where the protobuf of a kind has its times: field numbers from the outside in."""
+"""The paths to the timestamps of each resource, as protobuf field numbers from outermost to innermost."""
 _TEXT_TIME = re.compile(rb'"(?:renewTime|lastTimestamp|eventTime)": ?"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?Z"')
-"""Where a time stands as text: in what is stored as JSON, and in the leader annotation of clusters before 1.14."""
+"""Matches timestamps in objects stored as JSON, and in the leader annotation used before Kubernetes 1.14."""
 
 
 class ImportDependencies(UnwrapDependencies, Protocol):
@@ -111,7 +110,10 @@ class ImportDependencies(UnwrapDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ImportOrder:
-    """What is asked for. `taken_at` (aware) and `platform` override what the name tells."""
+    """The parameters for importing a backup file.
+
+    `taken_at`, which must be timezone-aware, and `platform` override the values derived from the file name.
+    """
 
     taken_by: str
     taken_at: datetime | None = None
@@ -120,14 +122,14 @@ class ImportOrder:
     limit_bytes: int = MAX_PLAIN_BYTES
     reason: str = "import"
     source: SourceFacts | None = None
-    """Where the file came from, for one that we have just made ourselves."""
+    """The origin of the file, if etcd-dr has just copied it from a node."""
     clock: timedelta = timedelta()
-    """How far the one was ahead of UTC that gave the file a name without a zone."""
+    """The UTC offset to assume if the time in the file name has no time zone."""
 
 
 @dataclass(frozen=True, slots=True)
 class ImportOutcome:
-    """The snapshot in the store. `is_new` is False where the same database had been there before."""
+    """The result of an import. `is_new` is False if the store already contained the same database."""
 
     snapshot: Snapshot
     is_new: bool
@@ -136,10 +138,11 @@ class ImportOutcome:
 
 
 def import_file(path: Path, order: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies) -> ImportOutcome:
-    """Import a local file. `catalogue` is that of the cluster it is imported for.
+    """Import a local file into the cluster that `catalogue` describes.
 
-    Raises UsageError for a time in the future, TimeUnknown, what `unwrap_file` raises, SnapshotDamaged (the database
-    is, or changed while it was read), StoreError; then nothing new is visible.
+    Raises UsageError if the requested time is in the future, TimeUnknown if the time cannot be determined, and
+    SnapshotDamaged if the database is damaged or changes during the import. Errors from the store and `unwrap_file`
+    propagate. A failed import leaves no visible snapshot.
     """
     check_taken_at(order.taken_at, now=ports.context.clock.now())
     with unwrap_file(path, name=str(path), ports=ports, limit_bytes=order.limit_bytes) as plain:
@@ -148,43 +151,45 @@ def import_file(path: Path, order: ImportOrder, catalogue: Catalogue, *, ports: 
         ).carry_out()
 
 
-def import_object(key: str, order: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies) -> ImportOutcome:
-    """Import an object of the same store, by its key. Raises as `import_file`, and ObjectMissing."""
-    check_taken_at(order.taken_at, now=ports.context.clock.now())
+def import_object(key: str, request: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies) -> ImportOutcome:
+    """Import an object from the snapshot store by key. Raises ObjectMissing or any error of `import_file`."""
+    check_taken_at(request.taken_at, now=ports.context.clock.now())
     stored = ports.archive.store.head(key)
     with (
         _downloaded(stored, ports) as path,
-        unwrap_file(path, name=ports.archive.store.url(key), ports=ports, limit_bytes=order.limit_bytes) as plain,
+        unwrap_file(path, name=ports.archive.store.url(key), ports=ports, limit_bytes=request.limit_bytes) as plain,
     ):
         name = key.rsplit("/", 1)[-1]
-        words = f"--object {shlex.quote(key)}"
-        return FileImport(name, words, stored.modified_at, plain, order, catalogue, ports).carry_out()
+        arguments = f"--object {shlex.quote(key)}"
+        return FileImport(name, arguments, stored.modified_at, plain, request, catalogue, ports).carry_out()
 
 
 def foreign_objects(store: ObjectStore, prefix: str, *, layout: ClusterLayout) -> Iterator[StoreEntry]:
-    """Yield the objects below `prefix` that are not our own, in order of key; for talos-backup that is oldest first."""
-    ours = (layout.root.rstrip("/").rpartition("/")[0] + "/", ".etcd-dr-probe/")
+    """Yield the objects under `prefix` that etcd-dr did not write, in key order (oldest first for talos-backup)."""
+    reserved_prefixes = (layout.root.rstrip("/").rpartition("/")[0] + "/", ".etcd-dr-probe/")
     for stored in store.list(prefix):
-        if stored.size_bytes and not stored.key.startswith(ours):
+        if stored.size_bytes and not stored.key.startswith(reserved_prefixes):
             yield stored
 
 
 @contextmanager
-def _downloaded(stored: StoreEntry, ports: ImportDependencies) -> Iterator[Path]:
-    with ports.scratch.create(expected_bytes=stored.size_bytes) as scratch:
+def _downloaded(stored: StoreEntry, dependencies: ImportDependencies) -> Iterator[Path]:
+    with dependencies.scratch.create(expected_bytes=stored.size_bytes) as scratch:
         with (
-            ports.context.phase("fetching", total_bytes=stored.size_bytes),
-            ports.archive.store.read(stored.key) as chunks,
+            dependencies.context.phase("fetching", total_bytes=stored.size_bytes),
+            dependencies.archive.store.read(stored.key) as chunks,
         ):
-            for chunk in ports.context.follow(chunks):
+            for chunk in dependencies.context.follow(chunks):
                 scratch.append(chunk)
         yield scratch.path
 
 
 @dataclass(frozen=True, slots=True)
 class _Digests:
-    """`whole` is that of the file as it is stored, `database` that of the bytes before the trailer; `appended` is the
-    trailer that the file lacked."""
+    """The digests of an imported database with (`file`) and without (`database`) its trailing checksum.
+
+    `appended` is the checksum to append, and is empty if the file already has one.
+    """
 
     whole: Digest
     database: Digest
@@ -193,8 +198,11 @@ class _Digests:
 
 @dataclass(slots=True)
 class FileImport:
-    """One import under way. `name` is the file's without its directory, `words` what names it on a command line,
-    `changed_at` when it was written last. What is done otherwise for a watched file are methods of their own."""
+    """The import of one file. A subclass for external backups overrides some of the steps.
+
+    `name` is the file's base name, `arguments` selects the file on a command line, and `changed_at` is its modification
+    time.
+    """
 
     name: str
     words: str
@@ -209,37 +217,41 @@ class FileImport:
 
     def carry_out(self) -> ImportOutcome:
         context = self.ports.context
-        begun = context.clock.monotonic()
+        started = context.clock.monotonic()
         if self.plain.name.warning:
             self.warnings.append(self.plain.name.warning)
         self.digests = self._hash()
-        if (known := self.find_known()) is not None:
-            self.warnings += self._other_time(known)
-            return self._outcome(known, event="snapshot.import_known")
+        if (duplicate := self.find_known()) is not None:
+            self.warnings += self._other_time(duplicate)
+            return self._outcome(duplicate, event="snapshot.import_known")
         intact, status = self._examine()
         time = self._time(status)
         self.warnings += [*time.warnings, *self._doubts(status)]
         snapshot_id = SnapshotId.create(time.moment, self.make_token())
         copy = self.store(snapshot_id)
         stored = copy.answer.as_proof(at=context.clock.now(), plain_digest=self.digests.whole)
-        proofs = (stored, intact, *self.compare_live(status))
-        manifest = self.describe(snapshot_id, time, status, copy, seconds=context.clock.monotonic() - begun)
-        snapshot = commit_snapshot(self.ports.archive, manifest, proofs)
+        verifications = (stored, intact, *self.compare_live(status))
+        manifest = self.describe(snapshot_id, time, status, copy, seconds=context.clock.monotonic() - started)
+        snapshot = commit_snapshot(self.ports.archive, manifest, verifications)
         if not snapshot.vouching.is_enough:
             self.warnings.append(sign_it_elsewhere(manifest.cluster, manifest.id))
         return self._outcome(snapshot, event=self.event)
 
     def find_known(self) -> Snapshot | None:
-        """Return the good snapshot that already has these bytes."""
-        found = (s for s in reversed(self.catalogue.snapshots) if s.manifest.plain_digest == self.digests.whole)
-        return next((each for each in found if not each.is_damaged), None)
+        """Return an undamaged stored snapshot with identical content, or None if there is none."""
+        matches = (
+            snapshot
+            for snapshot in reversed(self.catalogue.snapshots)
+            if snapshot.manifest.plain_digest == self.digests.whole
+        )
+        return next((snapshot for snapshot in matches if not snapshot.is_damaged), None)
 
     def make_token(self) -> str:
-        """Return the last part of the snapshot's id."""
+        """Return the unique suffix of the snapshot ID."""
         return self.ports.context.tokens.token()
 
     def compare_live(self, _status: DatabaseStatus) -> Iterable[Proof]:
-        """Return what live members say of the database: a file that comes from elsewhere is not theirs."""
+        """Verify the database against live members. Imported files skip this step, because their origin is unknown."""
         return ()
 
     def _outcome(self, snapshot: Snapshot, *, event: str) -> ImportOutcome:
@@ -259,35 +271,37 @@ class FileImport:
     def _hash(self) -> _Digests:
         is_raw = self.plain.kind.format is FileFormat.DATABASE
         database = hashlib.sha256()
-        whole = hashlib.sha256()
-        rest = self.plain.size_bytes - (0 if is_raw else TRAILER_BYTES)
+        file_hash = hashlib.sha256()
+        remaining_bytes = self.plain.size_bytes - (0 if is_raw else TRAILER_BYTES)
         with self.ports.context.phase("hashing", total_bytes=self.plain.size_bytes):
             for chunk in self._chunks():
-                database.update(chunk[: max(0, rest)])
-                whole.update(chunk)
-                rest -= len(chunk)
+                database.update(chunk[: max(0, remaining_bytes)])
+                file_hash.update(chunk)
+                remaining_bytes -= len(chunk)
         appended = database.digest() if is_raw else b""
-        whole.update(appended)
-        return _Digests(Digest.of_sha256(whole.digest()), Digest.of_sha256(database.digest()), appended)
+        file_hash.update(appended)
+        return _Digests(Digest.of_sha256(file_hash.digest()), Digest.of_sha256(database.digest()), appended)
 
     def _examine(self) -> tuple[Proof, DatabaseStatus]:
         kind = self.plain.kind
         if kind.format is FileFormat.CUT_DATABASE:
             raise SnapshotDamaged(f"the file is {kind.description}", subject=self.name, next_step=kind.advice)
-        proof, status = prove_intact(self.file, trailer_verified=False, context=self.ports.context, with_usage=True)
+        verification, status = prove_intact(
+            self.file, trailer_verified=False, context=self.ports.context, with_usage=True
+        )
         if status is None:
             raise SnapshotDamaged(
-                (proof.detail),
+                (verification.detail),
                 subject=self.name,
                 next_step=hint(
                     "Find another copy of the file. To list all problems in this copy, run:",
                     ShellCommand("etcd-dr snapshot status FILE"),
                 ),
-                context={"findings": len(proof.findings)},
+                context={"findings": len(verification.findings)},
             )
         if self.digests.appended:
-            proof = proof.replace(detail=f"{proof.detail}, checksum appended during the import")
-        return proof, status
+            verification = verification.replace(detail=f"{verification.detail}, checksum appended during the import")
+        return verification, status
 
     @property
     def file(self) -> PlainFile:
@@ -295,20 +309,20 @@ class FileImport:
 
     @property
     def stages(self) -> tuple[StageFacts, ...]:
-        """What turned the database into what the store holds."""
+        """The compression and encryption stages applied to the stored data."""
         return self.ports.encoder.stages
 
     def _time(self, status: DatabaseStatus) -> ImportedTime:
         now = self.ports.context.clock.now()
         option = self.order.taken_at
         name = self.plain.name.by_clock(self.order.clock)
-        is_told = option is not None or (name.taken_at is not None and not name.assumption)
-        database = None if is_told else newest_time_in(self.plain.path, now=now)
+        is_time_known = option is not None or (name.taken_at is not None and not name.assumption)
+        database = None if is_time_known else newest_time_in(self.plain.path, now=now)
         clues = TimeClues(option, name, database, self.changed_at, status.current_revision)
         return self.date(clues, now=now)
 
     def date(self, clues: TimeClues, *, now: datetime) -> ImportedTime:
-        """Return when the database was taken. Raises TimeUnknown where nothing tells it for certain."""
+        """Return the time at which the snapshot was taken. Raises TimeUnknown if it cannot be determined reliably."""
         try:
             return imported_time(clues, self.catalogue, now=now)
         except TimeUnknown as error:
@@ -319,14 +333,14 @@ class FileImport:
             )
             raise
 
-    def _other_time(self, known: Snapshot) -> Iterator[str]:
-        said = self.order.taken_at
-        if said is not None and abs(said - known.taken_at) >= timedelta(seconds=1):
+    def _other_time(self, duplicate: Snapshot) -> Iterator[str]:
+        requested_time = self.order.taken_at
+        if requested_time is not None and abs(requested_time - duplicate.taken_at) >= timedelta(seconds=1):
             yield (
                 hint(
-                    f"the existing snapshot's time ({moment(known.taken_at)}) was not changed. To change it, delete "
-                    "the snapshot and import the file again:",
-                    ShellCommand(f"etcd-dr snapshot delete {known.id}"),
+                    f"the existing snapshot's time ({moment(duplicate.taken_at)}) was not changed. To change it, "
+                    "delete the snapshot and import the file again:",
+                    ShellCommand(f"etcd-dr snapshot delete {duplicate.id}"),
                 )
             )
 
@@ -350,27 +364,27 @@ class FileImport:
             )
 
     def store(self, snapshot_id: SnapshotId) -> StoredCopy:
-        """Store the database, and return what the store holds now."""
+        """Upload the database and check the stored copy."""
         archive = self.ports.archive
         key = archive.layout.data(snapshot_id)
-        storing = StoreStream(archive, key, encoder=self.ports.encoder)
-        is_good = False
+        upload = StoreStream(archive, key, encoder=self.ports.encoder)
+        succeeded = False
         try:
-            copy = storing.run(self._compared())
+            copy = upload.run(self._compared())
             if copy.answer.result is ProofResult.FAILED:
                 raise SnapshotDamaged(
                     f"the stored data differs from the uploaded data: {copy.answer.detail}",
                     subject=archive.store.url(key),
                     next_step="No snapshot was stored. Check the store's disks and network, then try again.",
                 )
-            is_good = True
+            succeeded = True
         finally:
-            if not is_good and storing.may_be_visible:
+            if not succeeded and upload.may_be_visible:
                 discard_folder(archive, snapshot_id)
         return copy
 
     def _compared(self) -> Iterator[bytes]:
-        """Yield what is stored, and raise at the end when it is not what was hashed and examined."""
+        """Yield the chunks to upload, and then raise SnapshotDamaged if the file has changed since it was hashed."""
         sha256 = hashlib.sha256()
         with self.ports.context.phase("storing", total_bytes=self.plain.size_bytes):
             for chunk in self._chunks():
@@ -390,21 +404,21 @@ class FileImport:
     def describe(
         self, snapshot_id: SnapshotId, time: ImportedTime, status: DatabaseStatus, copy: StoredCopy, *, seconds: float
     ) -> Manifest:
-        order = self.order
-        ports = self.ports
+        request = self.order
+        dependencies = self.ports
         digests = self.digests
         stored = status.stored_members()
-        platform = order.platform or self.plain.name.platform
+        platform = request.platform or self.plain.name.platform
         return Manifest(
             id=str(snapshot_id),
-            cluster=ports.archive.cluster,
+            cluster=dependencies.archive.cluster,
             taken_at=snapshot_id.taken_at,
-            finished_at=ports.context.clock.now(),
-            taken_by=order.taken_by,
+            finished_at=dependencies.context.clock.now(),
+            taken_by=request.taken_by,
             tool_version=__version__,
-            reason=order.reason,
+            reason=request.reason,
             duration_seconds=round(seconds, 3),
-            source=order.source or SourceFacts(kind="import", platform=platform, original_name=self.name),
+            source=request.source or SourceFacts(kind="import", platform=platform, original_name=self.name),
             topology=topology_of(stored.corrected),
             database=database_facts(
                 status, size_bytes=self.plain.size_bytes + len(digests.appended), misrecorded=stored.misrecorded()
@@ -414,57 +428,60 @@ class FileImport:
             stored_digest=copy.digest,
             stored_size_bytes=copy.size_bytes,
             stages=self.stages,
-            commit="conditional" if ports.archive.store.guarantees().put_if_absent else "unconditional",
+            commit="conditional" if dependencies.archive.store.guarantees().put_if_absent else "unconditional",
             labels={
-                **order.labels,
+                **request.labels,
                 "import.layers": ",".join(self.plain.layers),
                 TIME_LABEL: time.origin,
                 "import.trailer": "appended" if digests.appended else "original",
                 **self._server_token(),
             },
-            usage=stored_usage(status, stages=self.stages, names_in_clear=ports.limits.names_in_clear),
+            usage=stored_usage(status, stages=self.stages, names_in_clear=dependencies.limits.names_in_clear),
             expects=find_expectations(
-                self.plain.path, cluster=ports.archive.cluster, login=None, context=ports.context
+                self.plain.path, cluster=dependencies.archive.cluster, login=None, context=dependencies.context
             ),
         )
 
     def _server_token(self) -> dict[str, str]:
-        """Return what the certificates are called that k3s keeps in its database: the name follows from the token that
-        opens them."""
-        found = boltdb.records_with(self.plain.path, (_BOOTSTRAP,), stop=self.ports.context.raise_if_cancelled)
-        names = [key.removeprefix(_BOOTSTRAP) for key, _ in found if key.startswith(_BOOTSTRAP)]
-        said = [name.decode() for name in names if re.fullmatch(rb"[0-9a-f]{12}", name)]
-        return {BOOTSTRAP_LABEL: ",".join(sorted(said)[:_MOST_TOKENS])} if said else {}
+        """Return a label with the names of the k3s bootstrap keys in the database.
+
+        k3s stores its certificates under a key whose name is derived from the server token that decrypts them.
+        """
+        records = boltdb.records_with(self.plain.path, (_BOOTSTRAP,), stop=self.ports.context.raise_if_cancelled)
+        names = [key.removeprefix(_BOOTSTRAP) for key, _ in records if key.startswith(_BOOTSTRAP)]
+        token_hashes = [name.decode() for name in names if re.fullmatch(rb"[0-9a-f]{12}", name)]
+        return {BOOTSTRAP_LABEL: ",".join(sorted(token_hashes)[:_MOST_TOKENS])} if token_hashes else {}
 
 
 def newest_time_in(path: Path, *, now: datetime) -> datetime | None:
-    """Return when an intact database was written last, or None where it holds no Lease and no Event that says so.
+    """Return the time of the newest Lease or Event in an intact database, or None if there is none.
 
-    A time that has not come yet was given by a wrong clock and does not count. Raises FileUnreadable.
+    Times in the future come from a wrong clock, and are ignored. Raises FileUnreadable if the file cannot be read.
     """
     records = islice(boltdb.newest_records(path), _MOST_RECORDS)
-    found = (time for _, record in records for time in _times(record) if EARLIEST <= time <= now + _CLOCKS_APART)
-    return max(islice(found, _ENOUGH_TIMES), default=None)
+    timestamps = (time for _, record in records for time in _times(record) if EARLIEST <= time <= now + _CLOCKS_APART)
+    return max(islice(timestamps, _ENOUGH_TIMES), default=None)
 
 
 def _times(record: bytes) -> Iterator[datetime]:
-    """Yield the times that one stored object tells."""
+    """Yield the timestamps in a Lease, an Event or a leader election object."""
     if _KINDS.search(record, 0, 512) is None:
         return
     try:
         stored = message_of(record).texts  # mvccpb.KeyValue: 1 is the key, 5 the value
-        kind, value = _KINDS.search(stored.get(1, b"")), stored.get(5, b"")
+        kind = _KINDS.search(stored.get(1, b""))
+        value = stored.get(5, b"")
         if kind is None:
             return
         yield from (datetime.fromisoformat(f"{text.decode()}Z") for text in _TEXT_TIME.findall(value))
         if not value.startswith(_PROTOBUF):
             return
         body = message_of(value[len(_PROTOBUF) :]).texts.get(2, b"")
-        for place in _TIMES.get(kind[1] or kind[2], ()):
+        for field_path in _TIMES.get(kind[1] or kind[2], ()):
             message = message_of(body)
-            for number in place:
+            for number in field_path:
                 message = message_of(message.texts.get(number, b""))
             if seconds := message.integers.get(1):
                 yield datetime.fromtimestamp(seconds, UTC)
     except (Malformed, ValueError, OverflowError, OSError):
-        return  # another version's, or encrypted
+        return  # the object is encrypted or uses another API version

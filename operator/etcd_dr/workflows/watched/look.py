@@ -1,18 +1,17 @@
-"""Read the new backups of another tool where they lie, prove each once, and keep what was found in our own store.
+"""Scans another tool's backups, verifies each new file once, and records the results in etcd-dr's store.
 
-1. List both stores. What is new follows from the names alone (domain/watched/files.py).
-2. Forget what the other tool has removed in its own time: our record goes, a line says so.
-3. Read each new file, the newest first: into a scratch file, out of its envelopes, through every page. A good one
-   becomes a snapshot whose data stay where they are: nothing is stored but proofs and the manifest, which says where
-   the file lies and how its envelopes are undone. A bad one becomes a line in `watched.json`, with what is wrong.
-   A file that is not a backup is also recorded there, and counted as skipped (domain/watched/classification.py).
-4. Where live members still have its revision, ask them whether they hold the same.
+1. List both stores, and identify new files from the listings alone (domain/watched/files.py).
+2. Replace the records of backups that the other tool has expired with deletion records.
+3. Download, unwrap and check each new file, newest first. A valid file becomes a snapshot whose manifest points to the
+   original location and describes its encoding. An invalid file is recorded in `watched.json` with the reason. A file
+   that is not a backup is recorded there as skipped (domain/watched/classification.py).
+4. If live members still have the backup's revision, compare it with them.
 
-- Nothing is ever written to the other store: what is given here for it has no method that could
-  (workflows/watched/store.py).
-- A file that changes while it is read is left until it rests. One that cannot be read for a reason that says nothing
-  about it (no right, an archive tier, a full disk) is named with that reason, and tried again when all others were
-  read. Only a store that is gone ends the round.
+The other tool's store is never modified, and `WatchedFiles` has no write methods.
+
+A file that changes during the download is left for a later scan. If a file is unreadable for an external reason, such
+as permissions, an archive tier or a full disk, the reason is recorded and the file is retried after all others. Only a
+failure of an entire store stops the scan.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import chain
-from operator import attrgetter
 from pathlib import Path
 from typing import Protocol
 
@@ -94,9 +92,14 @@ class ExternalBackupDependencies(ImportDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class WatchOrder:
-    """What is asked for. `newest`: how many of the newest files are read at all; `at_once`: how many in this round, so
-    that what was found is seen before the last one is read. `server_token` is that of k3s or RKE2; None: it is not at
-    hand. `reads_own`: see `survey`."""
+    """The parameters for a scan of external backups.
+
+    Attributes:
+        newest: The number of most recent files to consider.
+        batch_size: The number of backups to read per scan, so that results appear before all files have been read.
+        server_token: The k3s or RKE2 server token, if available.
+        reads_own: Whether to read etcd-dr's own snapshots if the location has no other backups.
+    """
 
     taken_by: str
     newest: int
@@ -108,8 +111,10 @@ class WatchOrder:
 
 @dataclass(frozen=True, slots=True)
 class WatchOutcome:
-    """The result of one round. `survey` has the files that are still unread. If `is_behind` is set, another round
-    should follow immediately."""
+    """The result of a scan of external backups.
+
+    `pending` lists the files that are still unread. If `has_backlog` is set, another scan should follow immediately.
+    """
 
     catalogue: Catalogue
     ledger: WatchLedger
@@ -119,31 +124,31 @@ class WatchOutcome:
 
 
 def watch_files(
-    order: WatchOrder,
+    request: WatchOrder,
     files: WatchedFiles,
     *,
     ports: ExternalBackupDependencies,
     on_file: Callable[[FoundFile, int, int], object] = lambda *_: None,
 ) -> WatchOutcome:
-    """Make one round. `on_file` hears of each file before it is read, with its number and how many there are.
+    """Scan the external backups once.
 
-    Raises StoreError where one of the two stores is gone or refuses, Cancelled.
+    `on_file` is called before each file is read, with the file, its position and the total count. Raises StoreError if
+    either store is unreachable or denies access.
     """
-    return _Round(order, files, ports, on_file).carry_out()
+    return _Round(request, files, ports, on_file).carry_out()
 
 
-def read_newest_good(order: WatchOrder, files: WatchedFiles, *, ports: ExternalBackupDependencies) -> None:
-    """Read new files, the newest first, until none that is left is newer than a good one: a recovery
-    waits for no other.
+def read_newest_good(request: WatchOrder, files: WatchedFiles, *, ports: ExternalBackupDependencies) -> None:
+    """Read new backups, newest first, until no unread file is newer than a verified backup.
 
-    Raises as `watch_files`.
+    A recovery does not need to wait for the older files. Errors from `scan_backups` propagate.
     """
-    one_by_one = replace(order, at_once=1)
+    one_by_one = replace(request, at_once=1)
     while True:
         outcome = watch_files(one_by_one, files, ports=ports)
-        good = outcome.catalogue.newest_proven
-        left = outcome.survey.to_read
-        if not outcome.is_behind or (good is not None and good.taken_at >= left[0].taken_at):
+        verified = outcome.catalogue.newest_proven
+        unread = outcome.survey.to_read
+        if not outcome.is_behind or (verified is not None and verified.taken_at >= unread[0].taken_at):
             return
 
 
@@ -156,7 +161,7 @@ class _Round:
     bad: list[BadFile] = field(default_factory=list)
     denied: list[StoreDenied] = field(default_factory=list)
     changed: list[FoundFile] = field(default_factory=list)
-    """Files that changed while they were read. The next round lists them again."""
+    """Files that changed while they were read. The next scan lists them again."""
     attempts: int = 0
 
     def carry_out(self) -> WatchOutcome:
@@ -164,17 +169,19 @@ class _Round:
         clock = self.ports.context.clock
         catalogue = read_catalogue(archive, with_expired=True)
         files = self.files.listed
-        gone = {each.id: each for each in expired(catalogue.snapshots)}
-        self._forget(gone.values())
-        catalogue = replace(catalogue, snapshots=tuple(each for each in catalogue.snapshots if each.id not in gone))
-        before = read_ledger(archive)
-        self.bad += self._classify(before.bad if before is not None else (), catalogue)
+        removed = {snapshot.id: snapshot for snapshot in expired(catalogue.snapshots)}
+        self._forget(removed.values())
+        catalogue = replace(
+            catalogue, snapshots=tuple(snapshot for snapshot in catalogue.snapshots if snapshot.id not in removed)
+        )
+        previous_ledger = read_ledger(archive)
+        self.bad += self._classify(previous_ledger.bad if previous_ledger is not None else (), catalogue)
         reported = {(file.token, file.code, file.is_backup) for file in self.bad}
-        known = {each.id.token for each in catalogue.everything} | {file.token for file in self.bad}
-        known |= {each.name.rpartition("-")[2] for each in catalogue.unreadable}  # as a newer release writes them
+        known = {snapshot.id.token for snapshot in catalogue.everything} | {file.token for file in self.bad}
+        known |= {entry.name.rpartition("-")[2] for entry in catalogue.unreadable}  # possibly from a newer release
         pending = self._survey(files, known)
-        if pending.to_read:  # some of these may have been removed from our records
-            known |= {line.snapshot_id.token for line in list_lines(archive)}
+        if pending.to_read:  # skip files whose records were deleted
+            known |= {removal.snapshot_id.token for removal in list_lines(archive)}
             pending = self._survey(files, known)
         retries = {file.token for file in self.bad if file.needs_retry}
         if pending.to_read:
@@ -182,22 +189,25 @@ class _Round:
         elif retries:  # access may have been granted, or the file restored from an archive tier
             self._retry([file for file in with_clocks(files) if file.token in retries], catalogue)
         if self.attempts and len(self.denied) == self.attempts and catalogue.newest is None:
-            raise self.denied[0]  # not one file may be read
+            raise self.denied[0]  # access was denied for every file
         if self.attempts:
             catalogue = read_catalogue(archive)
         bad = self._classify(self.bad, catalogue)
         for file in bad:
             if (file.token, file.code, file.is_backup) not in reported:
                 self._report(file)
-        shown = {each.id.token for each in catalogue.snapshots} | {file.token for file in bad}
+        recorded = {snapshot.id.token for snapshot in catalogue.snapshots} | {file.token for file in bad}
         skipped = Counter(pending.passed_over) + Counter(file.skip_reason for file in bad if not file.is_backup)
-        skipped += Counter(_NO_RECORD for file in files if file.token in known and file.token not in shown)
+        skipped += Counter(_NO_RECORD for file in files if file.token in known and file.token not in recorded)
         skipped += Counter({_OMITTED: self.files.omitted_count})
         ledger = WatchLedger(
             store=self.files.url,
-            looking_since=before.looking_since if before is not None else clock.now(),
+            looking_since=previous_ledger.looking_since if previous_ledger is not None else clock.now(),
             removed_until=_newest(
-                [*(s.taken_at for s in gone.values()), before.removed_until if before is not None else None]
+                [
+                    *(snapshot.taken_at for snapshot in removed.values()),
+                    previous_ledger.removed_until if previous_ledger is not None else None,
+                ]
             ),
             bad=bad,
             passed_over=dict(sorted(skipped.items())),
@@ -205,14 +215,14 @@ class _Round:
             server_token=self._server_token(catalogue),
             clusters=clusters_in(catalogue),
         )
-        if ledger != before:
+        if ledger != previous_ledger:
             archive.write(archive.layout.root + LEDGER_NAME, ledger)
-        is_behind = self.attempts > len(self.changed) and bool(pending.to_read)
+        has_backlog = self.attempts > len(self.changed) and bool(pending.to_read)
         pending = replace(pending, resting_soon=(*self.changed, *pending.resting_soon))
-        return WatchOutcome(catalogue, ledger, pending, read=self.attempts, is_behind=is_behind)
+        return WatchOutcome(catalogue, ledger, pending, read=self.attempts, is_behind=has_backlog)
 
     def _read_batch(self, pending: Survey, catalogue: Catalogue) -> Survey:
-        """Read files until `at_once` backups have been read, and return the files that are left."""
+        """Read files until `batch_size` backups have been read, and return the remaining files."""
         classifier = BackupClassifier(_good_names(catalogue))
         backups_left = self.order.at_once
         while pending.to_read and backups_left:
@@ -229,7 +239,8 @@ class _Round:
         return pending
 
     def _retry(self, files: Sequence[FoundFile], catalogue: Catalogue) -> None:
-        for number, file in enumerate(sorted(files, key=attrgetter("taken_at"), reverse=True), start=1):
+        newest_first = sorted(files, key=lambda file: file.taken_at, reverse=True)
+        for number, file in enumerate(newest_first, start=1):
             self.on_file(file, number, len(files))
             self._read(file, catalogue)
 
@@ -247,7 +258,7 @@ class _Round:
         )
 
     def _read(self, file: FoundFile, catalogue: Catalogue) -> Content | None:
-        """Read one file, record the result and return its content. Return None if the file changed or disappeared."""
+        """Read a file and record the result. Return its content type, or None if it changed or disappeared."""
         self.attempts += 1
         self.bad = [bad for bad in self.bad if bad.token != file.token]
         if not file.size_bytes:
@@ -261,28 +272,29 @@ class _Round:
             return self._put_aside(file, rejection.error, rejection.content)
         except _NotCopied as failure:
             if isinstance(failure.error, ObjectMissing):
-                self._tell("watch.gone", file)  # the other tool was faster
+                self._tell("watch.gone", file)  # the backup tool deleted it after the listing
                 return None
             if not self._was_changed(file):
-                self.denied += [failure.error] if isinstance(failure.error, StoreDenied) else []
+                if isinstance(failure.error, StoreDenied):
+                    self.denied.append(failure.error)
                 return self._put_aside(file, failure.error, failure.content)
         self.changed.append(file)
         return None
 
     def _evaluate(self, file: FoundFile, path: Path, digest: Digest, catalogue: Catalogue) -> Content:
-        """Record the local copy at `path` as a snapshot or as a bad file, and return its content."""
-        order = ImportOrder(self.order.taken_by, labels=self.order.labels, reason="watched", clock=file.clock)
+        """Record the local copy at `path` as a snapshot or as a bad file, and return its content type."""
+        request = ImportOrder(self.order.taken_by, labels=self.order.labels, reason="watched", clock=file.clock)
         try:
             _record_file(
-                path, _WatchedCopy(file, self.files, digest, self._compare), order, catalogue, ports=self.ports
+                path, _WatchedCopy(file, self.files, digest, self._compare), request, catalogue, ports=self.ports
             )
         except ObjectExists:
-            self._tell("watch.known", file)  # another process was faster
-        except (StoreError, Cancelled):  # of our own store
+            self._tell("watch.known", file)  # another process recorded it first
+        except (StoreError, Cancelled):  # this error comes from etcd-dr's store, not from the file
             raise
         except EtcdDrError as error:
             return self._put_aside(file, error, self._identify(path))
-        except Exception as error:  # noqa: BLE001 - whatever a file of others does to a library, the next one is read
+        except Exception as error:  # noqa: BLE001 - a file that crashes a library must not stop the scan
             return self._put_aside(file, _unexpected(error), self._identify(path))
         return Content.DATABASE
 
@@ -291,14 +303,14 @@ class _Round:
             return identify_file(path, ports=self.ports)
         except Cancelled:
             raise
-        except Exception:  # noqa: BLE001 - one malformed or oversized file must not stop the round
+        except Exception:  # noqa: BLE001 - one malformed or oversized file must not stop the scan
             return Content.UNSUPPORTED
 
     def _tell(self, event: str, file: FoundFile) -> None:
         self.ports.context.events.emit(event, cluster=self.ports.archive.cluster, file=file.name)
 
     def _was_changed(self, file: FoundFile) -> bool:
-        """Whether it was cut while it was read. Raises StoreUnreachable where the store itself is gone."""
+        """Return whether the file has changed since the listing. Raises StoreUnreachable if the store is down."""
         try:
             return not self.files.is_unchanged(file)
         except StoreUnreachable:
@@ -308,14 +320,14 @@ class _Round:
 
     def _put_aside(self, file: FoundFile, error: EtcdDrError, content: Content) -> Content:
         """Record why a file is not a usable backup, and return `content`. `_classify` sets `is_backup` later."""
-        is_locked = isinstance(error, DecryptionFailed | IdentityMissing) or "is_encrypted" in error.context
+        is_encrypted = isinstance(error, DecryptionFailed | IdentityMissing) or "is_encrypted" in error.context
         self.bad.append(
             BadFile(
                 name=file.name,
                 size_bytes=file.size_bytes,
                 modified_at=file.modified_at,
                 taken_at=file.taken_at,
-                code=IdentityMissing.code if is_locked else error.code,
+                code=IdentityMissing.code if is_encrypted else error.code,
                 reason=error.message[:300],
                 next_step=error.next_step,
                 content=content.value,
@@ -336,15 +348,15 @@ class _Round:
 
     @contextmanager
     def _copied(self, file: FoundFile) -> Iterator[tuple[Path, Digest]]:
-        """Yield the path of a local copy of a file, and its digest.
+        """Yield the path and the digest of a local copy of a file.
 
-        The location may hold large unrelated files. If the first bytes rule out a database and the name does not suggest
-        one, the download stops with _NoDatabase. Any other failure raises _NotCopied.
+        The location may contain large unrelated files. If the first bytes rule out a database and the name does not
+        suggest one, the download stops with `_NoDatabase`. Any other failure raises `_DownloadFailed`.
         """
         context = self.ports.context
         sha256 = hashlib.sha256()
         content = None
-        with ExitStack() as held:
+        with ExitStack() as stack:
             try:
                 with context.phase("reading", total_bytes=file.size_bytes), self.files.read(file) as source:
                     chunks = iter(context.follow(source))
@@ -352,7 +364,7 @@ class _Round:
                     content = identify_head(head, ports=self.ports)
                     if len(head) < file.size_bytes:
                         _raise_if_unrelated(file, content)
-                    scratch = held.enter_context(self.ports.scratch.create(expected_bytes=file.size_bytes))
+                    scratch = stack.enter_context(self.ports.scratch.create(expected_bytes=file.size_bytes))
                     for chunk in chain([head], chunks):
                         sha256.update(chunk)
                         scratch.append(chunk)
@@ -364,25 +376,30 @@ class _Round:
             yield scratch.path, Digest.of_sha256(sha256.digest())
 
     def _compare(self, file: PlainFile, status: DatabaseStatus) -> Proof | None:
-        """Return what live members say of the database; None where they cannot: there are none, it is of another
-        cluster, or they have compacted its revision away, which one small question tells."""
-        ports = self.ports
-        if ports.etcd is None or not ports.limits.hash_live_members:
+        """Verify the database against the live members.
+
+        Returns None if no member is available, if the backup is from another cluster, or if a first hash request shows
+        that its revision has been compacted.
+        """
+        dependencies = self.ports
+        if dependencies.etcd is None or not dependencies.limits.hash_live_members:
             return None
-        with observe_members(ports.etcd, deadline=ports.limits.call_deadline) as live:
+        with observe_members(dependencies.etcd, deadline=dependencies.limits.call_deadline) as live:
             ids = {id_text(member.id) for member in status.members}
-            ours = [each for each in live.members if each.id is not None and id_text(each.id) in ids]
-            if len(live.cluster_ids) != 1 or not ours:
+            common_members = [member for member in live.members if member.id is not None and id_text(member.id) in ids]
+            if len(live.cluster_ids) != 1 or not common_members:
                 return None
-            first = min(ours, key=lambda each: each.status is not None and each.status.leader_id == each.id)
-            answer = ask_hash(
+            first = min(
+                common_members, key=lambda member: member.status is not None and member.status.leader_id == member.id
+            )
+            response = ask_hash(
                 live.connections[first.endpoint],
                 first,
                 revision=status.current_revision,
-                deadline=ports.limits.hash_deadline(status.total_size_bytes),
-                call_deadline=ports.limits.call_deadline,
+                deadline=dependencies.limits.hash_deadline(status.total_size_bytes),
+                call_deadline=dependencies.limits.call_deadline,
             )
-            if answer.hash_kv is None:
+            if response.hash_kv is None:
                 return None
             return prove_consistent(
                 file,
@@ -390,9 +407,9 @@ class _Round:
                 live,
                 cluster_id=next(iter(live.cluster_ids)),
                 source_id=None,
-                limits=ports.limits,
-                context=ports.context,
-                early=lambda: answer,
+                limits=dependencies.limits,
+                context=dependencies.context,
+                early=lambda: response,
             )
 
     def _server_token(self, catalogue: Catalogue) -> ServerToken | None:
@@ -400,32 +417,36 @@ class _Round:
         names = newest.summary.labels.get(BOOTSTRAP_LABEL, "") if newest is not None else ""
         return ServerToken.judge(tuple(names.split(",")), self.order.server_token) if names else None
 
-    def _forget(self, gone: Iterable[Snapshot]) -> None:
-        """Remove our records of files that the other tool has removed, each with a line that says so. Where our own
-        store keeps them, by a lock or for want of rights, they do no harm."""
-        ports = self.ports
+    def _forget(self, removed: Iterable[Snapshot]) -> None:
+        """Replace the records of backups that the other tool has removed with deletion records.
+
+        An object lock or a missing permission can prevent the deletion, but the remaining records are harmless.
+        """
+        dependencies = self.ports
         cluster = self.ports.archive.cluster
-        for snapshot in gone:
+        for snapshot in removed:
             file = snapshot.summary.watched.name if snapshot.summary.watched is not None else ""
             reason = f"the backup tool removed the file {file}".rstrip()
-            line = line_of(snapshot, at=ports.context.clock.now(), by=self.order.taken_by, reason=reason)
+            removal = line_of(snapshot, at=dependencies.context.clock.now(), by=self.order.taken_by, reason=reason)
             try:
-                is_gone = delete_objects(ports.archive, line).is_deleted
+                is_deleted = delete_objects(dependencies.archive, removal).is_deleted
             except StoreUnreachable:
                 raise
             except StoreError as error:
-                ports.context.events.emit(
+                dependencies.context.events.emit(
                     "watch.records_kept", cluster=cluster, error_code=error.code, reason=str(error)
                 )
                 return
-            if is_gone:
-                ports.context.events.emit("watch.expired", cluster=cluster, snapshot_id=str(snapshot.id))
+            if is_deleted:
+                dependencies.context.events.emit("watch.expired", cluster=cluster, snapshot_id=str(snapshot.id))
 
 
 @dataclass(frozen=True, slots=True)
 class _WatchedCopy:
-    """A file that was read, with the digest of its bytes. `compare` asks live members for a proof of the plain
-    database, and returns None where none can be had."""
+    """A downloaded external backup and its digest.
+
+    `compare` verifies the database against the live members, and returns None if that is not possible.
+    """
 
     found: FoundFile
     files: WatchedFiles
@@ -434,15 +455,15 @@ class _WatchedCopy:
 
 
 def _record_file(
-    path: Path, watched: _WatchedCopy, order: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies
+    path: Path, backup: _WatchedCopy, request: ImportOrder, catalogue: Catalogue, *, ports: ImportDependencies
 ) -> None:
-    """Record the file as a snapshot; `path` is a copy of it on this machine.
+    """Record an external backup as a snapshot, using the local copy at `path`.
 
-    Raises as `import_file`, and ObjectExists where another process was faster.
+    Raises ObjectExists if another process recorded it first, or any error of `import_file`.
     """
-    name = watched.found.name
+    name = backup.found.name
     with unwrap_file(
-        path, name=watched.files.url_of(watched.found), ports=ports, limit_bytes=order.limit_bytes
+        path, name=backup.files.url_of(backup.found), ports=ports, limit_bytes=request.limit_bytes
     ) as plain:
         if not plain.is_streamable:
             raise UnsupportedFormat(
@@ -452,19 +473,21 @@ def _record_file(
                     "Extract the archive, then import the database:", ShellCommand("etcd-dr snapshot import FILE")
                 ),
             )
-        changed_at = min(watched.found.modified_at, plain.changed_at)
-        recording = _Recording(name, name, changed_at, plain, order, catalogue, ports, "watch.proven", watched=watched)
-        recording.carry_out()
+        changed_at = min(backup.found.modified_at, plain.changed_at)
+        backup_import = _Recording(
+            name, name, changed_at, plain, request, catalogue, ports, "watch.proven", watched=backup
+        )
+        backup_import.carry_out()
 
 
 @dataclass(slots=True, kw_only=True)
 class _Recording(FileImport):
-    """An import that stores no data. A file whose age nothing tells is as old as its date says."""
+    """An import that stores only metadata. If the backup's time is unknown, the file's modification time is used."""
 
     watched: _WatchedCopy
 
     def find_known(self) -> Snapshot | None:
-        """Two files may hold the same database, and each is a backup."""
+        """Return None, because files with identical content still count as separate backups."""
         return None
 
     def make_token(self) -> str:
@@ -481,13 +504,13 @@ class _Recording(FileImport):
     def store(self, _snapshot_id: SnapshotId) -> StoredCopy:
         size_bytes = self.watched.found.size_bytes
         digest = self.watched.digest
-        answer = StoredAnswer(ProofResult.PASSED, f"read {size_bytes} bytes from the backup location", digest=digest)
+        response = StoredAnswer(ProofResult.PASSED, f"read {size_bytes} bytes from the backup location", digest=digest)
         reading = Phase("reading", 0.0, size_bytes)
-        return StoredCopy(digest, size_bytes, answer, (reading, reading))
+        return StoredCopy(digest, size_bytes, response, (reading, reading))
 
     def compare_live(self, status: DatabaseStatus) -> Iterable[Proof]:
-        proof = self.watched.compare(self.file, status)
-        return () if proof is None or proof.result is ProofResult.INCONCLUSIVE else (proof,)
+        verification = self.watched.compare(self.file, status)
+        return () if verification is None or verification.result is ProofResult.INCONCLUSIVE else (verification,)
 
     def date(self, clues: TimeClues, *, now: datetime) -> ImportedTime:
         try:
@@ -495,24 +518,24 @@ class _Recording(FileImport):
         except TimeUnknown as error:
             return ImportedTime(min(self.changed_at, now), "file", (error.message,))
         name = clues.name
-        listed = self.watched.found.taken_at
+        listed_time = self.watched.found.taken_at
         is_vague = time.origin in ("name", "present") and (name.is_rough or time.moment > self.changed_at)
-        return replace(time, moment=listed, origin="file") if is_vague and listed <= now else time
+        return replace(time, moment=listed_time, origin="file") if is_vague and listed_time <= now else time
 
     def describe(
         self, snapshot_id: SnapshotId, time: ImportedTime, status: DatabaseStatus, copy: StoredCopy, *, seconds: float
     ) -> Manifest:
-        made = FileImport.describe(self, snapshot_id, time, status, copy, seconds=seconds)
+        manifest = FileImport.describe(self, snapshot_id, time, status, copy, seconds=seconds)
         usage = stored_usage(status, stages=None, names_in_clear=self.ports.limits.names_in_clear)
-        return made.replace(watched=self.watched.found.record(self.watched.files.url), usage=usage)
+        return manifest.replace(watched=self.watched.found.record(self.watched.files.url), usage=usage)
 
 
 def _good_names(catalogue: Catalogue) -> Iterator[str]:
-    return (each.summary.watched.name for each in catalogue.snapshots if each.summary.watched is not None)
+    return (snapshot.summary.watched.name for snapshot in catalogue.snapshots if snapshot.summary.watched is not None)
 
 
-def _newest(moments: Iterable[datetime | None]) -> datetime | None:
-    return max(filter(None, moments), default=None)
+def _newest(timestamps: Iterable[datetime | None]) -> datetime | None:
+    return max(filter(None, timestamps), default=None)
 
 
 def _raise_if_unrelated(file: FoundFile, content: Content | None) -> None:
@@ -536,7 +559,7 @@ class _NoDatabase(Exception):
 
 
 class _NotCopied(Exception):
-    """The file could not be downloaded. `content` is what is known from its first bytes."""
+    """The file could not be downloaded. `content` is the content type detected from its first bytes."""
 
     def __init__(self, error: EtcdDrError, content: Content) -> None:
         super().__init__(str(error))

@@ -1,12 +1,12 @@
-"""Take the envelopes off a file that another tool made, and say what the database in it tells by itself.
+"""Extracts the etcd database from a compressed, encrypted or archived backup file.
 
-- The bytes decide what a layer is; the name only helps to explain what cannot be used.
-- Each layer is undone into a scratch file (0600, always removed), the one before it goes at once, and nothing becomes
-  larger than the caller allows: a bomb ends at the limit.
-- An archive (zip, tar) must hold one file, as k3s and rke2 write it, or one database among others: rke puts the
-  cluster's state beside it, people its checksum or /etc/kubernetes.
-- An archive remembers when a file was written, and `gzip` too. That is closer to the truth than the date of a copy.
-- The file itself is only read.
+- Each layer is identified by its content. The file name only helps to explain why a file is unusable.
+- Each layer is decoded to a scratch file (mode 0600), and the previous scratch file is then removed. A size limit
+  protects against decompression bombs.
+- A zip or tar archive must contain a single file (k3s and RKE2) or exactly one database among other files, such as
+  RKE's cluster state, a checksum or /etc/kubernetes.
+- Archives and gzip record a modification time, which is more reliable than the date of a copied file.
+- The original file is never modified.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ from etcd_dr.ports.object_store import Decoder
 
 MAX_LAYERS = 4
 _MOST_FILES = 1000
-"""In an archive with more, nobody looks for the one that is a database."""
+"""Archives with more files than this are not searched for a database."""
 MAX_PLAIN_BYTES = 64 << 30
-"""More than any etcd: 8 GiB is the largest quota that etcd itself recommends."""
+"""The size limit for decoded data. It is far above 8 GiB, the largest quota that etcd recommends."""
 
 _CHUNK_BYTES = 1 << 20
 
@@ -70,10 +70,14 @@ class UnwrapDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class UnwrappedFile:
-    """The innermost file. `layers` are named from the outside in; `path` is the file itself where there are none.
+    """The database that was extracted from a backup file.
 
-    `changed_at` is when it was written last, by the earliest date that the file and its layers have (aware UTC).
-    `stages` are the layers as a manifest records them. A decoder can undo them in one pass if `is_streamable` is set.
+    Attributes:
+        path: The extracted file, or the original file if it has no layers.
+        changed_at: The earliest modification time of the file and its layers, in UTC.
+        layers: The layer formats, from outermost to innermost.
+        stages: The layers as a manifest records them.
+        is_streamable: Whether a decoder can remove all layers in one pass.
     """
 
     path: Path
@@ -90,18 +94,18 @@ class UnwrappedFile:
 def unwrap_file(
     path: Path, *, name: str, ports: UnwrapDependencies, limit_bytes: int = MAX_PLAIN_BYTES
 ) -> Iterator[UnwrappedFile]:
-    """Yield what lies inside. `name` is what the file was called where it came from, and names it in errors.
+    """Remove all layers from a file and yield the database inside. `name` is the original file name or URL.
 
-    Raises FileUnreadable, UnsupportedFormat (not a database: what it is and what to do), SnapshotDamaged (a layer is
-    broken, or larger than `limit_bytes`), IdentityMissing, DecryptionFailed, LocalStorageFull, Cancelled.
+    Raises UnsupportedFormat if the content is not a database, and SnapshotDamaged if a layer is corrupt or exceeds
+    `limit_bytes`. Can also raise FileUnreadable, IdentityMissing, DecryptionFailed, LocalStorageFull or Cancelled.
     """
     facts = read_file_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
-    unwrapping = _Unwrapping(name, ports, limit_bytes)
+    unwrapper = _Unwrapping(name, ports, limit_bytes)
     layers = list[str]()
     stages: list[StageFacts] = []
     is_streamable = True
-    with ExitStack() as held:
-        kind, size_bytes, changed_at = unwrapping.look_at(path)
+    with ExitStack() as stack:
+        kind, size_bytes, changed_at = unwrapper.look_at(path)
         while kind.is_layer:
             if len(layers) == MAX_LAYERS:
                 raise UnsupportedFormat(
@@ -111,18 +115,18 @@ def unwrap_file(
                     next_step="Extract the outer layers manually, and specify the resulting file.",
                 )
             layers.append(kind.format.value)
-            with held.pop_all():  # the layer before it goes as soon as this one is whole
-                scratch = held.enter_context(ports.scratch.create(expected_bytes=size_bytes))
-                packed = unwrapping.undo(path, kind, scratch)
-            if packed.changed_at is not None and packed.changed_at >= EARLIEST:  # 1970 and 1980 stand for no date
+            with stack.pop_all():  # removes the previous layer's file after this layer is decoded
+                scratch = stack.enter_context(ports.scratch.create(expected_bytes=size_bytes))
+                packed = unwrapper.undo(path, kind, scratch)
+            if packed.changed_at is not None and packed.changed_at >= EARLIEST:  # 1970 and 1980 mean "no date"
                 changed_at = min(changed_at, packed.changed_at)
             stages.append(packed.stage or StageFacts(name=kind.format.value))
             is_streamable = is_streamable and packed.stage is not None
             facts = _better_told(facts, read_file_name(packed.name))
             path = scratch.path
-            kind, size_bytes, _ = unwrapping.look_at(path)
+            kind, size_bytes, _ = unwrapper.look_at(path)
         if not kind.is_database:
-            raise unwrapping.not_a_database(facts, kind, layers)
+            raise unwrapper.not_a_database(facts, kind, layers)
         if kind.format is FileFormat.DATABASE:
             stages.append(StageFacts(name=NO_TRAILER))
         yield UnwrappedFile(
@@ -131,7 +135,10 @@ def unwrap_file(
 
 
 def _better_told(outside: NameFacts, inside: NameFacts) -> NameFacts:
-    """Return what tells more of `backup.zip` and the name in it, which k3s or rke gave. Packing comes after taking."""
+    """Choose between the facts from an archive's name and the facts from the name of the file inside it.
+
+    The earlier time is preferred, because a snapshot is taken before it is archived.
+    """
     if inside.taken_at is None:
         return inside if outside == NameFacts() else outside
     is_later = outside.taken_at is None or outside.is_rough or outside.taken_at > inside.taken_at
@@ -139,7 +146,7 @@ def _better_told(outside: NameFacts, inside: NameFacts) -> NameFacts:
 
 
 def read_chunks(path: Path, *, name: str, context: Context) -> Iterator[bytes]:
-    """Yield a local file in chunks of 1 MiB, counted in the phase that is shown. Raises FileUnreadable, Cancelled."""
+    """Yield a local file in chunks of 1 MiB and report the progress. Raises FileUnreadable or Cancelled."""
     with _readable(name, path), path.open("rb") as file:
         yield from context.follow(_chunks(file))
 
@@ -151,54 +158,55 @@ def _chunks(file: IO[bytes]) -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class _Packed:
-    """What a layer says of the file in it: its name, and when it was written last, as far as they are known.
+    """The metadata of a file inside an archive or a compression layer.
 
-    `stage` undoes the layer in a stream; None: nothing does, as with sparse files in a tar archive."""
+    `stage` describes how to extract the file from a stream. It is None if that is not possible, such as for a sparse
+    file in a tar archive.
+    """
 
     name: str = ""
     changed_at: datetime | None = None
     size_bytes: int = 0
     open: Callable[[], IO[bytes] | None] = lambda: None
-    """Opens a file of an archive; None: it is encrypted, or packed in a rare way."""
+    """Opens the archive entry, or returns None if it is encrypted or uses an unsupported compression method."""
     stage: StageFacts | None = None
     is_locked: bool = False
 
 
-def _lies_at(layer: str, start: int, size_bytes: int, **more: str) -> StageFacts:
-    return StageFacts(name=layer, parameters={"start": start, "bytes": size_bytes, **more})
+def _lies_at(layer: str, start: int, size_bytes: int, **parameters: str) -> StageFacts:
+    return StageFacts(name=layer, parameters={"start": start, "bytes": size_bytes, **parameters})
 
 
 def _gzip_header(path: Path) -> _Packed:
-    """Return the name and the time that `gzip FILE` wrote down (RFC 1952, 2.3)."""
+    """Return the original file name and modification time from a gzip header (RFC 1952, section 2.3)."""
     with path.open("rb") as file:
         head = file.read(300)
-    has_name = head[3] & 0x0C == 0x08  # a name, and nothing before it
-    written = int.from_bytes(head[4:8], "little")
+    has_name = head[3] & 0x0C == 0x08  # FNAME is set and FEXTRA is not
+    mtime = int.from_bytes(head[4:8], "little")
     return _Packed(
         head[10:].partition(b"\0")[0].decode("utf-8", "replace") if has_name else "",
-        datetime.fromtimestamp(written, UTC),
+        datetime.fromtimestamp(mtime, UTC),
     )
 
 
 def _zipped(archive: zipfile.ZipFile, path: Path) -> list[_Packed]:
-    found = []
-    for each in archive.infolist():
-        is_known = not each.flag_bits & 1 and each.compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
+    entries = []
+    for entry in archive.infolist():
+        is_supported = not entry.flag_bits & 1 and entry.compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
         try:
-            changed_at = datetime(*each.date_time, tzinfo=UTC)
+            changed_at = datetime(*entry.date_time, tzinfo=UTC)
         except ValueError:
             changed_at = None
-        if not each.is_dir():
-            open_ = partial(archive.open, each) if is_known else _Packed().open
-            stage = _place_in_zip(path, each) if is_known else None
-            is_locked = bool(each.flag_bits & 1)
-            found.append(_Packed(each.filename, changed_at, each.file_size, open_, stage, is_locked))
-    return found
+        if not entry.is_dir():
+            open_ = partial(archive.open, entry) if is_supported else _Packed().open
+            stage = _place_in_zip(path, entry) if is_supported else None
+            is_encrypted = bool(entry.flag_bits & 1)
+            entries.append(_Packed(entry.filename, changed_at, entry.file_size, open_, stage, is_encrypted))
+    return entries
 
 
 def _place_in_zip(path: Path, entry: zipfile.ZipInfo) -> StageFacts:
-    """Return where the bytes of a file begin: behind its own header, whose last two fields have
-    lengths of their own."""
+    """Locate a zip entry's data, which follows the local header and its two variable-length fields."""
     with path.open("rb") as file:
         file.seek(entry.header_offset)
         header = file.read(30)
@@ -210,14 +218,14 @@ def _place_in_zip(path: Path, entry: zipfile.ZipInfo) -> StageFacts:
 def _tarred(archive: tarfile.TarFile) -> list[_Packed]:
     return [
         _Packed(
-            each.name,
-            _moment(each.mtime),
-            each.size,
-            partial(archive.extractfile, each),
-            None if each.issparse() else _lies_at("tar", each.offset_data, each.size),
+            entry.name,
+            _moment(entry.mtime),
+            entry.size,
+            partial(archive.extractfile, entry),
+            None if entry.issparse() else _lies_at("tar", entry.offset_data, entry.size),
         )
-        for each in archive
-        if each.isfile()
+        for entry in archive
+        if entry.isfile()
     ]
 
 
@@ -260,7 +268,7 @@ def _readable(name: str, path: Path) -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class _Unwrapping:
-    """What is the same for every layer of one file."""
+    """Identifies and decodes the layers of one file."""
 
     name: str
     ports: UnwrapDependencies
@@ -269,7 +277,7 @@ class _Unwrapping:
     def look_at(self, path: Path) -> tuple[FileKind, int, datetime]:
         with _readable(self.name, path):
             mode = path.stat().st_mode
-            # Opening a pipe would wait for a writer, perhaps for ever.
+            # Opening a pipe would block until a writer connects.
             if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode)):
                 raise FileUnreadable(
                     "the path is not a regular file",
@@ -277,22 +285,22 @@ class _Unwrapping:
                     next_step=hint("Save the data to a regular file first:", ShellCommand("cat PIPE > FILE")),
                 )
         with _readable(self.name, path), path.open("rb") as file:
-            facts = os.fstat(file.fileno())
+            file_stat = os.fstat(file.fileno())
             head = file.read(HEAD_BYTES)
-            file.seek(max(0, facts.st_size - TAIL_BYTES))
-            kind = recognise(head=head, tail=file.read(TAIL_BYTES), size_bytes=facts.st_size)
+            file.seek(max(0, file_stat.st_size - TAIL_BYTES))
+            kind = recognise(head=head, tail=file.read(TAIL_BYTES), size_bytes=file_stat.st_size)
             if kind.is_database and boltdb.padded_end(path) is not None:
                 kind = FileKind(FileFormat.PADDED, "an etcd snapshot with trailing padding")
-            return kind, facts.st_size, datetime.fromtimestamp(facts.st_mtime, UTC)
+            return kind, file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime, UTC)
 
     def undo(self, path: Path, kind: FileKind, scratch: ScratchFile) -> _Packed:
-        """Write what a layer holds into a scratch file, and return what the layer says of it."""
+        """Decode one layer into `scratch`, and return the layer's metadata about the inner file."""
         layer = kind.format
         if layer in (FileFormat.ZIP, FileFormat.TAR):
             return self._unpack(path, layer, scratch)
         if layer in (FileFormat.PADDED, FileFormat.FRAMED):
-            found = boltdb.padded_end(path) if layer is FileFormat.PADDED else kind.end
-            end = path.stat().st_size if found is None else found
+            data_end = boltdb.padded_end(path) if layer is FileFormat.PADDED else kind.end
+            end = path.stat().st_size if data_end is None else data_end
             self._cut_out(path, kind.start, end, scratch)
             return _Packed(stage=_lies_at(layer.value, kind.start, end - kind.start))
         with self.ports.context.phase(f"decoding {layer.value}", total_bytes=path.stat().st_size):
@@ -316,11 +324,11 @@ class _Unwrapping:
     def _unpack(self, path: Path, layer: FileFormat, scratch: ScratchFile) -> _Packed:
         kind = f"{layer.value} archive"
         try:
-            with _readable(self.name, path), ExitStack() as held:
+            with _readable(self.name, path), ExitStack() as stack:
                 if layer is FileFormat.ZIP:
-                    files = _zipped(held.enter_context(zipfile.ZipFile(path)), path)
+                    files = _zipped(stack.enter_context(zipfile.ZipFile(path)), path)
                 else:
-                    files = _tarred(held.enter_context(tarfile.open(path, "r:")))
+                    files = _tarred(stack.enter_context(tarfile.open(path, "r:")))
                 packed = self._only_file(files, layer)
                 if (file := packed.open()) is None:
                     raise UnsupportedFormat(
@@ -334,7 +342,7 @@ class _Unwrapping:
                         context={"is_encrypted": True} if packed.is_locked else None,
                     )
                 with self.ports.context.phase(f"decoding {layer.value}", total_bytes=packed.size_bytes), file:
-                    # It ends with the size that was announced, and zip's CRC-32.
+                    # The reader stops at the declared size, and checks the CRC-32 of a zip entry.
                     for chunk in self.ports.context.follow(_chunks(file)):
                         scratch.append(chunk)
         except (zipfile.BadZipFile, tarfile.TarError, zlib.error, EOFError, NotImplementedError) as error:
@@ -346,12 +354,12 @@ class _Unwrapping:
         return packed
 
     def _only_file(self, files: Sequence[_Packed], layer: FileFormat) -> _Packed:
-        """Return the archive's only file, or among several the only one that is a database, else that may hold one."""
+        """Return the archive's only file, or else its only database, or else the only file that could contain one."""
         chosen = files
         if 1 < len(files) <= _MOST_FILES:
-            kinds = [(each, _kind_of(each)) for each in files]
-            databases = [each for each, found in kinds if found is not None and found.is_database]
-            chosen = databases or [each for each, found in kinds if found is not None and found.is_layer]
+            kinds = [(entry, _kind_of(entry)) for entry in files]
+            databases = [entry for entry, kind in kinds if kind is not None and kind.is_database]
+            chosen = databases or [entry for entry, kind in kinds if kind is not None and kind.is_layer]
         if len(chosen) != 1:
             raise UnsupportedFormat(
                 f"the {layer.value} archive contains {count(len(files), 'file')}, but must contain exactly one etcd "
@@ -395,11 +403,11 @@ def inspect_file(
     with_usage: bool | None = False,
     check_trailer: bool | None = True,
 ) -> InspectedFile:
-    """Return everything that a database file tells by itself, in any envelope.
+    """Unwrap a database file and examine it.
 
-    Damage of the database is a value; an envelope that cannot be undone raises as `unwrap_file` does. `check_trailer`
-    computes the SHA-256 of the whole database, which etcdutl's status does not; None: of a small one. `with_usage` is as in
-    `boltdb.examine`.
+    Damage to the database is reported in the result, while errors from `unwrap_file` propagate. `check_trailer`
+    verifies the SHA-256 checksum, which `etcdutl snapshot status` does not do. If it is None, the checksum is verified
+    only for small files. See `boltdb.examine` for `with_usage`.
     """
     with unwrap_file(path, name=str(path), ports=ports, limit_bytes=limit_bytes) as plain:
         examination = boltdb.examine(
@@ -410,9 +418,9 @@ def inspect_file(
             stop=ports.context.raise_if_cancelled,
         )
         if plain.kind.format is FileFormat.CUT_DATABASE:
-            # Every page may be there and only the trailer cut into: whole it is not.
-            cut = Damage("file.cut", "end of file", f"the file is {plain.kind.description}")
-            examination = replace(examination, findings=(*examination.findings, cut))
+            # A truncated file counts as damaged even if all pages are present and only the checksum is incomplete.
+            truncation = Damage("file.cut", "end of file", f"the file is {plain.kind.description}")
+            examination = replace(examination, findings=(*examination.findings, truncation))
         padding = check_padding(plain.stages, str(path)) if examination.is_intact else None
         return InspectedFile(
             path=path,
