@@ -1,0 +1,12 @@
+"""The operator's Prometheus metrics.
+
+Each metric is one row in `gauges` or `counters`. Its name gets the prefix `etcd_dr_`. Its text is used both as the help
+text and in docs/reference/metrics.md, which `python -m tools.metrics_page` generates.
+"""
+
+from etcd_dr.operator.metrics.counters import COUNTERS, REQUEST_COUNTERS
+from etcd_dr.operator.metrics.gauges import GAUGES
+from etcd_dr.operator.metrics.registry import Counters, OperatorMetrics
+from etcd_dr.operator.metrics.sections import SECTIONS
+
+__all__ = ["COUNTERS", "GAUGES", "REQUEST_COUNTERS", "SECTIONS", "Counters", "OperatorMetrics"]
