@@ -1,4 +1,5 @@
-"""The long-running process: a scheduler, one controller for each cluster, metrics and health answers.
+"""The long-running operator process: a scheduler, a controller per cluster, metrics and health endpoints.
 
-It needs no Kubernetes. Everything it knows that must survive lies in the store; everything else is found again.
+The operator does not require Kubernetes. It keeps durable state in the store and rebuilds all other state after a
+restart.
 """

@@ -1,15 +1,14 @@
-"""The recording of one cluster's changes (docs/concepts/point-in-time-recovery.md), in a thread of its own: nothing else waits for it.
+"""Continuous recording of a cluster's changes (see docs/concepts/point-in-time-recovery.md).
 
-- `ChangeRecording` decides where to begin, and `RecordingTurn` from whom to read, one member after another, until
-  nothing leads on from what was recorded. Another thread stores it (`segments`).
-- Only where this process leads the cluster. Work is done in short terms, so that a lease can be given away at any
-  time. Where no lease can be had, the replica that led last records, and another one when the log has not grown for a
-  while.
-- It goes on where the log in the store ends. Where etcd has no changes from there on any more, or another history, it begins anew
-  behind a snapshot, which is taken at once, and the gap is named.
-- What is received goes to the disk and to whoever compares it with snapshots, before another member is asked for what
-  comes next. When the disk has no room, or more waits for the store than is allowed, nothing is read for a while: the
-  member still has it then.
+`ChangeRecording` runs in its own thread and chooses the starting point. `RecordingSession` reads from one member at a
+time for as long as the history is continuous. A second thread uploads the changes (operator/segments.py).
+
+- Only the leader records. It enters its term only briefly, so the lease can be handed over at any time. If leases are
+  unavailable, the previous leader records, and another replica takes over if the log stops growing.
+- Recording resumes at the end of the stored log. If etcd no longer has those revisions, or its history has diverged,
+  the gap is reported and recording restarts from a snapshot, which is taken immediately if necessary.
+- Received changes are buffered on disk and passed to `ChangeDigests` before the session switches to another member.
+- Reading pauses while the disk or the upload buffer is full. The unread changes remain available in etcd.
 """
 
 from __future__ import annotations
@@ -38,10 +37,13 @@ from etcd_dr.workflows.changes.record import ChangeRecorder, FeedReader, choose_
 from etcd_dr.workflows.changes.store import Recorded, StretchWriter
 
 MOST_CAUGHT_UP = 50_000
-"""A member reads all that was missed for each thousand revisions that it sends, and writes to it wait meanwhile: up
-to half a second for 27,000. Where more was missed, a snapshot costs it less."""
+"""The largest backlog to read from etcd. Above this limit, a new snapshot puts less load on the member.
+
+A member rereads the entire backlog for every 1,000 revisions that it sends, and blocks writes while it does so. With
+27,000 revisions, writes stall for up to half a second.
+"""
 MEMORY_BYTES = 64 << 20
-"""The most that waits where nothing may be written to disk (`scratch: false`)."""
+"""The size limit of the upload buffer if writing to disk is disabled (`scratch: false`)."""
 _ABANDONED = timedelta(minutes=2)
 _LOOK_SECONDS = 1.0
 _DEADLINE_SECONDS = 5.0
@@ -52,10 +54,13 @@ _STOP_SECONDS = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Where a recording goes on: behind `end`, which had come by `until`, in a stretch.
+    """The position at which a recording starts or resumes.
 
-    Without a stretch the snapshot that it goes behind is still to be found, or taken. `end` None: at what comes next, or with
-    `takes_all` at the first that etcd still has. `base_at`: when the snapshot was taken that a new stretch begins behind.
+    Attributes:
+    - `end` is the last recorded position, and `until` is its time. If `end` is None, reading starts at the next
+      revision, or at the oldest available revision if `includes_history` is set.
+    - `base_id` identifies the base snapshot. It is None if a snapshot still has to be found or taken.
+    - `base_at` is the time of the base snapshot. It is set only for a new recording.
     """
 
     end: RecordedEnd | None = None
@@ -67,7 +72,7 @@ class Start:
 
     @classmethod
     def behind(cls, snapshot: Snapshot) -> Start:
-        """Begin a stretch behind a snapshot."""
+        """Return the starting point of a new recording that is based on `snapshot`."""
         manifest = snapshot.manifest
         index = manifest.database.consistent_index or 0
         end = RecordedEnd(revision_of(snapshot), manifest.source.cluster_id or "", raft_index=index)
@@ -75,7 +80,10 @@ class Start:
 
 
 class ChangeRecording(Loop):
-    """What is not stored within seconds after a stop is fetched again by whoever goes on."""
+    """The background thread that records a cluster's changes.
+
+    Changes that are not uploaded within a few seconds of shutdown are read from etcd again by the next leader.
+    """
 
     def __init__(
         self, scope: ClusterScope, runs: SnapshotRuns, *, connector: EtcdConnector, feeds: ChangeFeeds
@@ -84,49 +92,49 @@ class ChangeRecording(Loop):
         self.connector = connector
         self.feeds = feeds
         self.status = RecordingStatus(scope)
-        allowed = scope.target.changes.max_waiting_bytes
-        self.most_waiting_bytes = allowed if scope.target.scratch else min(allowed, MEMORY_BYTES)
+        configured_bytes = scope.target.changes.max_waiting_bytes
+        self.most_waiting_bytes = configured_bytes if scope.target.scratch else min(configured_bytes, MEMORY_BYTES)
         self._runs = runs
         self._is_recording = False
         self._looked_at = -_ABANDONED.total_seconds()
-        failed = partial(self.status.failed, side="reading")
-        name = f"recording-{scope.cluster}"
-        every = _LOOK_SECONDS
-        super().__init__(name, self._look, every=every, failed=failed, ends_within=_STOP_SECONDS)
+        on_error = partial(self.status.failed, side="reading")
+        super().__init__(
+            f"recording-{scope.cluster}", self._look, every=_LOOK_SECONDS, failed=on_error, ends_within=_STOP_SECONDS
+        )
 
     def goes_on(self) -> bool:
-        """Whether this process still has to record."""
         return not self.is_stopping and self._leads()
 
     def _look(self) -> None:
-        """Record until this process leads the cluster no longer, or stops."""
+        """Record changes until this process loses leadership or shuts down."""
         if not self._leads():
             self.status.hide()
             return
         self._is_recording = True
         try:
-            with SegmentStorer(self.scope, self._runs, self.status) as storer:
+            with SegmentStorer(self.scope, self._runs, self.status) as uploader:
                 start: Start | None = self._first_start()
                 tried = {start.stretch} if start is not None else set()
                 while start is not None:
-                    turn = RecordingTurn(start, self, storer)
+                    session = RecordingTurn(start, self, uploader)
                     try:
-                        start = turn.record()
+                        start = session.record()
                     except RevisionUnavailable as error:
-                        turn.name_gap(error)
+                        session.name_gap(error)
                         start = self._next_start(tried)
         finally:
             self._is_recording = False
-        self.pause(_LOOK_SECONDS)  # what a member sent has woken this thread, which is no reason to begin again at once
+        # Incoming changes have set the wake event, which would otherwise restart the loop without any delay.
+        self.pause(_LOOK_SECONDS)
 
     def _first_start(self) -> Start:
-        """Return where the log ends; without one, behind the newest snapshot."""
+        """Return the end of the stored log as the starting point, or the latest snapshot if there is no log."""
         scope = self.scope
         try:
             log = read_log_to_go_on(scope.archive)
-            ended = find_recorded_end(scope.archive, log)
-            if ended is not None:
-                return Start(ended.end, ended.stretch, ended.previous, ended.until)
+            log_end = find_recorded_end(scope.archive, log)
+            if log_end is not None:
+                return Start(log_end.end, log_end.stretch, log_end.previous, log_end.until)
             bases = usable_bases(scope.read_catalogue())
         except (*UNUSABLE, StoreError) as error:
             self.status.failed(error, side="storing")
@@ -134,9 +142,9 @@ class ChangeRecording(Loop):
         return Start.behind(bases[-1]) if bases else Start()
 
     def _next_start(self, tried: set[SnapshotId | None]) -> Start:
-        """Return where to begin anew: behind the newest snapshot, once; then behind one that is taken for it."""
+        """Return the starting point after a gap: the latest snapshot if it is untried, or else a new snapshot."""
         try:
-            bases = usable_bases(self.scope.read_catalogue())  # a recovery takes a snapshot of what it made
+            bases = usable_bases(self.scope.read_catalogue())  # a recovery may have added a snapshot
         except StoreError:
             bases = ()
         if not bases or bases[-1].id in tried:
@@ -148,11 +156,11 @@ class ChangeRecording(Loop):
         with self.scope.term(is_urgent=True) as term:
             if term is None:
                 return False
-            is_ours = term.mode is not LeadershipMode.SURVIVAL or term.led_last or self._is_recording
-            return is_ours or self._is_abandoned()
+            is_responsible = term.mode is not LeadershipMode.SURVIVAL or term.led_last or self._is_recording
+            return is_responsible or self._is_abandoned()
 
     def _is_abandoned(self) -> bool:
-        """Whether no replica records, as far as the store shows."""
+        """Return whether the stored log has stopped growing, which indicates that no replica is recording."""
         now = self.scope.context.clock.monotonic()
         if now - self._looked_at < _ABANDONED.total_seconds():
             return False
@@ -160,14 +168,15 @@ class ChangeRecording(Loop):
         try:
             newest = read_log_to_go_on(self.scope.archive).newest
         except SnapshotDamaged:
-            return True  # it ends in the future, which tells nothing: two that record do no harm
+            # A log with future timestamps is inconclusive. It is harmless if two replicas record at once.
+            return True
         except StoreError:
             return False
         return newest is None or self.scope.now() - newest.until > _ABANDONED + self.scope.target.changes.interval
 
 
 class RecordingTurn:
-    """Belongs to one thread."""
+    """Records one continuous sequence of revisions, switching members as needed. This class is not thread-safe."""
 
     def __init__(self, start: Start, recording: ChangeRecording, storer: SegmentStorer) -> None:
         scope = recording.scope
@@ -183,16 +192,18 @@ class RecordingTurn:
         self._reader: FeedReader | None = None
         self._endpoint = ""
         self._missing = 0
-        self._known_wrong = self._digests.begin_anew_behind if self._digests is not None else None  # of an earlier turn
-        self._has_begun = self._is_told = False
+        # Ignore a mismatch that an earlier session has already handled.
+        self._known_wrong = self._digests.begin_anew_behind if self._digests is not None else None
+        self._has_begun = False
+        self._is_told = False
 
     def record(self) -> Start | None:
-        """Record until this process need not; return where to begin anew, None: where the log in the store ends, if
-        it still has to.
+        """Record changes until the recording must stop or restart.
 
-        Raises RevisionUnavailable where etcd has no changes behind what was recorded.
+        Return the new starting point, or None if any later recording should resume at the end of the stored log. Raises
+        RevisionUnavailable if etcd no longer has the next revision.
         """
-        pause = _SHORTEST_REST_SECONDS
+        retry_seconds = _SHORTEST_REST_SECONDS
         self._storer.add(self._writer)
         if self._start.stretch is not None and self._start.end is not None:
             covered_until = self._start.until or self._start.base_at
@@ -200,37 +211,39 @@ class RecordingTurn:
         try:
             while self._recording.goes_on() and not self._writer.is_lost:
                 try:
-                    if (anew := self._begin_anew()) is not None:
-                        return anew
+                    if (restart := self._begin_anew()) is not None:
+                        return restart
                     if self._has_room():
                         self._read()
-                        pause = _SHORTEST_REST_SECONDS
+                        retry_seconds = _SHORTEST_REST_SECONDS
                     elif self._writer.first is not None and self._writer.close(unless_begun=True):
-                        return Start()  # no snapshot can be taken, and what waits is of no use without
+                        return Start()  # the buffered changes are useless without a base snapshot
                 except RevisionUnavailable as error:
                     self._need_another_member(error)
                 except Cancelled:
                     self._recording.pause(_SHORTEST_REST_SECONDS)
                 except EtcdDrError as error:
                     self._status.failed(error, side="reading")
-                    if self._is_told:  # a feed that was read for a while broke off
+                    if self._is_told:  # the feed was working, so reset the backoff
                         self._is_told = False
-                        pause = _SHORTEST_REST_SECONDS
-                    self._recording.pause(pause)
-                    pause = min(2 * pause, _LONGEST_REST_SECONDS)
+                        retry_seconds = _SHORTEST_REST_SECONDS
+                    self._recording.pause(retry_seconds)
+                    retry_seconds = min(2 * retry_seconds, _LONGEST_REST_SECONDS)
             return None
         finally:
             self._writer.end()
             self._storer.wake()
 
     def name_gap(self, error: RevisionUnavailable) -> None:
-        """Say since when nothing can be had, where anything was recorded before."""
+        """Report a gap that starts at the last recorded time. Do nothing if no changes were ever recorded."""
         recorder = self._recorder
-        known = recorder.known_until if recorder is not None and self._has_begun else self._start.until
-        if known is None:
+        recorded_until = recorder.known_until if recorder is not None and self._has_begun else self._start.until
+        if recorded_until is None:
             return
         version = recorder.etcd_version if recorder is not None else None
-        self._status.begin_gap(known, error.message, error_code=error.code, revision=self._last, etcd_version=version)
+        self._status.begin_gap(
+            recorded_until, error.message, error_code=error.code, revision=self._last, etcd_version=version
+        )
 
     @property
     def _recorder(self) -> ChangeRecorder | None:
@@ -243,7 +256,7 @@ class RecordingTurn:
         return self._start.end.revision if self._start.end is not None else None
 
     def _read(self) -> None:
-        """Record what one member sends, until that ends or we do. Raises what ended it."""
+        """Record changes from one member until the feed closes or the session stops. Feed errors propagate."""
         recording = self._recording
         self._is_told = False
         self._endpoint = choose_source(recording.connector, deadline=_DEADLINE_SECONDS, but=self._endpoint)
@@ -253,9 +266,10 @@ class RecordingTurn:
         with recording.feeds.follow(self._endpoint, since=since, deadline=_DEADLINE_SECONDS) as feed:
             opened = feed.opened
             at = self._clock.now()
-            reader = self._reader = self._reader or self._reader_behind(
-                opened.revision if since is None else since, id_text(opened.cluster_id)
-            )
+            if self._reader is None:
+                revision = opened.revision if since is None else since
+                self._reader = self._reader_behind(revision, id_text(opened.cluster_id))
+            reader = self._reader
             reader.recorder.begin(opened, at=at, overlaps=since is not None)
             if since is not None and opened.revision - since > MOST_CAUGHT_UP:
                 raise RevisionUnavailable(
@@ -268,10 +282,10 @@ class RecordingTurn:
             reader.read(feed)
 
     def _reader_behind(self, revision: int, cluster_id: str) -> FeedReader:
-        """Return what reads and records behind the start; where that names no end, behind this revision."""
+        """Create a reader that continues from the session's starting point, or from `revision` if that is not set."""
         start = self._start
         end = start.end or RecordedEnd(revision, cluster_id)
-        if not end.cluster_id:  # a snapshot that Talos sent does not tell it
+        if not end.cluster_id:  # snapshots taken through Talos have no cluster ID
             end = replace(end, cluster_id=cluster_id)
         if self._digests is not None:
             self._digests.begin(start.stretch, after=end.revision)
@@ -285,67 +299,73 @@ class RecordingTurn:
         )
 
     def _tell(self) -> None:
-        """Say that it goes on, once that is known."""
+        """Report that recording has started or resumed."""
         status = self._status
-        stretch = self._writer.stretch
+        base_id = self._writer.stretch
         self._is_told = True
         status.works(side="reading")
-        status.update(stretch=stretch)
+        status.update(stretch=base_id)
         if self._start.base_at is not None:
             status.end_gap(self._start.base_at)
         status.emit(
             "recording.resumed" if self._has_begun else "recording.begun",
             endpoint=self._endpoint,
             revision=self._last,
-            snapshot_id=str(stretch) if stretch is not None else None,
+            snapshot_id=str(base_id) if base_id is not None else None,
         )
         self._has_begun = True
 
     def _first_kept(self) -> int:
-        """Return the first revision that a member still has, or a later one where that is far back. More comes until
-        it is read, so half as much is asked for as may be."""
+        """Return the oldest available revision that is recent enough to catch up from.
+
+        Only half of the catch-up limit is used, because more revisions arrive before reading starts.
+        """
         with self._recording.feeds.follow(self._endpoint, since=None, deadline=_DEADLINE_SECONDS) as feed:
             newest = feed.opened.revision
-        begin = max(1, newest - MOST_CAUGHT_UP // 2)
+        oldest = max(1, newest - MOST_CAUGHT_UP // 2)
         try:
-            with self._recording.feeds.follow(self._endpoint, since=begin, deadline=_DEADLINE_SECONDS) as feed:
-                if begin < newest:
+            with self._recording.feeds.follow(self._endpoint, since=oldest, deadline=_DEADLINE_SECONDS) as feed:
+                if oldest < newest:
                     next(iter(feed))
         except RevisionUnavailable as error:
-            return int(error.context.get("revision") or begin)
-        return begin
+            return int(error.context.get("revision") or oldest)
+        return oldest
 
     def _goes_on(self) -> bool:
-        """Asked each second while a feed is read."""
+        """Update the status and return whether to keep reading. The feed reader calls this every second."""
         recorder = self._recorder
-        waiting = self._storer.waiting_bytes
+        buffered_bytes = self._storer.waiting_bytes
         if not self._is_told and recorder is not None and recorder.is_connected:
             self._tell()
-        self._status.update(waiting_bytes=waiting)
-        is_stored = not waiting and self._status.state.covered_until is not None
+        self._status.update(waiting_bytes=buffered_bytes)
+        is_stored = not buffered_bytes and self._status.state.covered_until is not None
         if is_stored and recorder is not None and recorder.is_connected and not recorder.has_changes:
             self._status.update(covered_until=recorder.known_until)
-        begins_anew = self._wrong_at is not None or self._was_set_back or self._writer.is_lost
-        return self._recording.goes_on() and waiting <= self._recording.most_waiting_bytes and not begins_anew
+        must_restart = self._wrong_at is not None or self._was_set_back or self._writer.is_lost
+        return self._recording.goes_on() and buffered_bytes <= self._recording.most_waiting_bytes and not must_restart
 
-    def _put(self, piece: Recorded) -> None:
-        """Put a piece on the disk. Raises LocalStorageFull."""
-        self._writer.add(piece)
-        if self._digests is not None and piece.changes:
-            self._digests.take_in(piece.payload, piece.first)
+    def _put(self, batch: Recorded) -> None:
+        """Buffer a batch of changes for upload. Raises LocalStorageFull if the disk is full."""
+        self._writer.add(batch)
+        if self._digests is not None and batch.changes:
+            self._digests.take_in(batch.payload, batch.first)
         self._storer.wake()
 
     def _has_room(self) -> bool:
-        """Whether more can be read; if not, wait a little. Raises LocalStorageFull."""
+        """Return whether the upload buffer has space, and pause briefly if it does not.
+
+        Raises LocalStorageFull if pending changes cannot be written to disk.
+        """
         if self._reader is not None:
             self._reader.hand_over()
-        waiting = self._storer.waiting_bytes
-        self._status.update(waiting_bytes=waiting)
-        if waiting <= self._recording.most_waiting_bytes:
+        buffered_bytes = self._storer.waiting_bytes
+        self._status.update(waiting_bytes=buffered_bytes)
+        if buffered_bytes <= self._recording.most_waiting_bytes:
             return True
         self._status.failed(
             LocalStorageFull(
-                f"{waiting >> 20} MiB of changes are waiting to be uploaded to the store, and the buffer is full",
+                f"{buffered_bytes >> 20} MiB of changes are waiting to be uploaded to the store, "
+                "and the buffer is full",
                 subject=self._scope.store.url(),
                 next_step=hint(
                     "Recording is paused until the upload succeeds. To buffer more, increase "
@@ -359,9 +379,9 @@ class RecordingTurn:
         return False
 
     def _begin_anew(self) -> Start | None:
-        """Return where to begin anew, and name the gap, where nothing can go on behind what was recorded."""
-        if (wrong := self._refuted_by()) is not None:
-            return Start.behind(wrong)
+        """Report a gap and return a new starting point if the recording cannot continue. Otherwise, return None."""
+        if (snapshot := self._refuted_by()) is not None:
+            return Start.behind(snapshot)
         if self._was_set_back:
             self._status.begin_gap(self._clock.now(), "the system clock moved backward")
             return Start()
@@ -369,9 +389,9 @@ class RecordingTurn:
 
     @property
     def _was_set_back(self) -> bool:
-        """Whether the clock was ahead: what comes now would carry the time that it showed, until that comes."""
-        known = self._recorder.known_until if self._recorder is not None else None
-        return known is not None and is_ahead(known, now=self._clock.now(), skew=IN_STEP)
+        """Whether the clock moved backward, which would give new changes a timestamp in the future."""
+        recorded_until = self._recorder.known_until if self._recorder is not None else None
+        return recorded_until is not None and is_ahead(recorded_until, now=self._clock.now(), skew=IN_STEP)
 
     @property
     def _wrong_at(self) -> Snapshot | None:
@@ -379,27 +399,29 @@ class RecordingTurn:
         return snapshot if snapshot is not self._known_wrong else None
 
     def _refuted_by(self) -> Snapshot | None:
-        """Return the snapshot that shows the log to be wrong, and name the gap before it."""
+        """Report a gap if a snapshot does not match the change log, and return that snapshot or None."""
         snapshot = self._wrong_at
         if snapshot is None:
             return None
-        compared = snapshot.summary.changes
+        comparison = snapshot.summary.changes
         catalogue = self._scope.state.catalogue
-        agreed = [
-            each.taken_at
-            for each in (catalogue.snapshots if catalogue is not None else ())
-            if compared is not None and revision_of(each) <= compared.after and each.taken_at < snapshot.taken_at
+        matching_times = [
+            earlier.taken_at
+            for earlier in (catalogue.snapshots if catalogue is not None else ())
+            if comparison is not None
+            and revision_of(earlier) <= comparison.after
+            and earlier.taken_at < snapshot.taken_at
         ]
-        detail = compared.detail if compared is not None else ""
+        detail = comparison.detail if comparison is not None else ""
         self._status.begin_gap(
-            max(agreed, default=snapshot.taken_at),
+            max(matching_times, default=snapshot.taken_at),
             f"the change log does not match snapshot {snapshot.id}: {detail}",
             etcd_version=self._recorder.etcd_version if self._recorder is not None else None,
         )
         return snapshot
 
     def _need_another_member(self, error: RevisionUnavailable) -> None:
-        """Let another member be asked where a revision did not come; raise the error where that was so before."""
+        """Allow one retry on another member if a revision is missing from the feed. Otherwise, re-raise `error`."""
         revision = int(error.context.get("revision") or 0)
         if error.context.get("reason") != "missing" or revision == self._missing:
             raise error

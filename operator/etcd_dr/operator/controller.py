@@ -1,10 +1,10 @@
-"""What the operator does for one cluster: one method for each kind of job.
+"""The controller that provides the operator's jobs for one cluster.
 
-- Health and the catalogue are read by every replica. What writes to the store or loads a member is done only where this
-  process leads the cluster (ports/operator.py), and otherwise skipped silently.
-- Verification holds `deleting` for one snapshot at a time, and so does everything that deletes: no snapshot disappears
-  while it is read. Retention does not wait for it, but comes later: it never delays a new snapshot.
-- A failure is a value on the board, a counter and an event; it never ends the process and never stops another job.
+- Every replica checks health and reads the catalog. Jobs that write to the store or put load on a member run only on
+  the leader (see ports/operator.py).
+- Verification takes the deletion lock for each snapshot, so that the snapshot cannot be deleted while it is read.
+  Retention is postponed if the lock is busy, so it never delays a new snapshot.
+- A job failure is published on the status board, counted and logged. It never stops the process or another job.
 """
 
 from __future__ import annotations
@@ -70,14 +70,17 @@ from etcd_dr.workflows.watched.store import WatchedFiles
 _FILES_AT_ONCE = 5
 _NODES_SECONDS = 60.0
 _READ_EVERY = timedelta(hours=6)
-_REST_AFTER_READING = timedelta(hours=1)  # a member that is started again and again is no reason to read all the time
+_REST_AFTER_READING = timedelta(hours=1)  # limits inspections while a member is crash-looping
 _NOT_YET = "the member's node has not been inspected yet"
 _NOT_TOLD = "the inspection of the member's node returned no result"
 _STARTED_SINCE = "the member was restarted after its node was inspected"
 
 
 class ClusterController:
-    """The jobs of one cluster; every public method may be called from any thread and raises nothing."""
+    """The jobs of one cluster.
+
+    Public methods are thread-safe. Scheduled jobs log their errors instead of raising them.
+    """
 
     def __init__(
         self, scope: ClusterScope, files: WatchedFiles | None = None, *, etcd: GrpcEtcdConnector | None = None
@@ -96,26 +99,26 @@ class ClusterController:
         self.recording = ChangeRecording(scope, self._runs, connector=etcd, feeds=etcd) if etcd is not None else None
 
     def check_health(self) -> None:
-        """Make one health round."""
+        """Run a health check and publish the report."""
         scope = self._scope
         scope.update(round_begun_at=scope.context.clock.monotonic())
         with scope.job("health"):
             try:
                 report = scope.watch.round(scope.snapshot_facts())
             except BaseException:
-                scope.update(round_begun_at=None)  # it failed, and does not hang
+                scope.update(round_begun_at=None)  # a failed check must not be reported as stuck
                 raise
             scope.update(report=report, round_begun_at=None, is_catching_up=scope.is_catching_up())
             self._outlook.judge()
 
     def refresh(self) -> None:
-        """Read the catalogue anew."""
+        """Reload the catalog from the store."""
         with self._scope.job("catalogue"):
             self._scope.read_catalogue()
             self._runs.update_next_run()
 
     def save_now(self, term: Term, occasion: Occasion, *, pin_reason: str | None = None) -> Snapshot:
-        """Take a snapshot on request, and pin it where a reason is given. Unlike the jobs, raises EtcdDrError."""
+        """Take an on-demand snapshot, and pin it if `pin_reason` is given. Raises EtcdDrError on failure."""
         scope = self._scope
         snapshot = self._runs.take_on_demand(term, occasion)
         if pin_reason is not None:
@@ -134,18 +137,19 @@ class ClusterController:
         return snapshot
 
     def drill_now(self, term: Term, occasion: Occasion, *, selector: str) -> DrillOutcome:
-        """Drill on request; see SnapshotRuns.drill_on_demand. Unlike the jobs, raises EtcdDrError."""
+        """Run an on-demand drill (see `SnapshotRunner.drill_on_demand`). Raises EtcdDrError on failure."""
         outcome = self._runs.drill_on_demand(term, occasion, selector=selector)
         self.refresh()
         return outcome
 
     def find_labelled(self, key: str, value: str) -> Snapshot | None:
-        """Return the newest snapshot of the store whose manifest has the label. Raises StoreError."""
-        found = self._scope.read_catalogue().everything  # without a key, what we take is not signed
-        return next((each for each in reversed(found) if each.summary.labels.get(key) == value), None)
+        """Return the latest snapshot with the given label, or None. Raises StoreError if the store cannot be read."""
+        # Include unsigned snapshots, because this operator may have no signing key.
+        snapshots = self._scope.read_catalogue().everything
+        return next((snapshot for snapshot in reversed(snapshots) if snapshot.summary.labels.get(key) == value), None)
 
     def reverify(self) -> None:
-        """Verify a share of the stored snapshots again, oldest proof first, and read the records of all."""
+        """Verify a fraction of the stored snapshots, least recently verified first, and rebuild the catalog index."""
         scope = self._scope
         with scope.term() as term:
             if term is None:
@@ -158,7 +162,7 @@ class ClusterController:
                 scope.read_catalogue()
 
     def drill(self) -> None:
-        """Rehearse the recovery of the newest proven snapshot, if a drill is due."""
+        """Run a restore drill if one is due."""
         schedule = drill_schedule(self._scope.target, cluster=self._scope.cluster)
         if schedule is None:
             return
@@ -169,12 +173,13 @@ class ClusterController:
                 self._runs.drill_if_due(schedule, term)
 
     def sweep(self) -> None:
-        """Remove what interrupted runs left behind, once it is older than the grace period."""
+        """Delete old slot claims and any incomplete uploads that are older than the grace period."""
         scope = self._scope
         with scope.term() as term:
             if term is None:
                 return
-            if not scope.state.store_was_asked:  # its listing would hold up the first reading, and with it readiness
+            # Read the catalog first. Otherwise, the sweep's listing would delay that read and the readiness probe.
+            if not scope.state.store_was_asked:
                 self.refresh()
             with scope.job("sweep"), scope.deleting:
                 swept = sweep_uploads(scope.archive, grace=scope.target.upload_grace)
@@ -190,17 +195,17 @@ class ClusterController:
             try:
                 scope.store.head(scope.layout.manifest(snapshot.id))
             except ObjectMissing:
-                return  # removed since it was chosen, which is no damage
+                return  # the snapshot was deleted after it was selected, which is not damage
             outcome = verify_snapshot(snapshot, up_to=level, ports=ports)
         scope.count("verification", result="damaged" if outcome.is_damaged else "sound")
         need_recorded(outcome)
 
 
 class WatchRuns:
-    """Reads the backups of another tool; `files` None: this cluster's snapshots are our own.
+    """Scans the backups that an external tool writes. The job does nothing if `files` is None.
 
-    Many are read in several rounds, the newest first, and each round ends with a reading of the catalogue: what is known is shown
-    and judged while older files are still being read.
+    Files are read in batches, newest first. The catalog is reloaded after each batch, so results appear while older
+    files are still being read.
     """
 
     def __init__(self, scope: ClusterScope, files: WatchedFiles | None, runs: SnapshotRuns) -> None:
@@ -210,9 +215,9 @@ class WatchRuns:
         self._looking = Lock()
 
     def look(self) -> None:
-        """Read what is new, in as many rounds as it takes; a look that comes meanwhile does nothing."""
-        with held(self._looking) as is_free:
-            if is_free:
+        """Read all new backup files, unless a scan is already running."""
+        with held(self._looking) as acquired:
+            if acquired:
                 self._look()
 
     def _look(self) -> None:
@@ -221,41 +226,41 @@ class WatchRuns:
         section = self._scope.target.watch
         if files is None or section is None:
             return
-        has_news = False
+        has_new_files = False
         with scope.term() as term:
             if term is None:
                 return
             with scope.job("watch"):
-                is_behind = True
-                while is_behind:
+                has_more_files = True
+                while has_more_files:
                     raise_if_cancelled(term.cancellation)
-                    order = self._order(section)
-                    outcome = watch_files(order, files, ports=scope.tools(term.cancellation))
-                    is_behind = outcome.is_behind
+                    options = self._order(section)
+                    outcome = watch_files(options, files, ports=scope.tools(term.cancellation))
+                    has_more_files = outcome.is_behind
                     scope.read_catalogue()
-                    has_news = has_news or outcome.read > 0
+                    has_new_files = has_new_files or outcome.read > 0
             schedule = drill_schedule(scope.target, cluster=scope.cluster)
-            if has_news and schedule is not None:
-                with scope.job("drill"):  # the first one waits for the first file, and not for its own next slot
+            if has_new_files and schedule is not None:
+                with scope.job("drill"):  # run the first drill as soon as there is a backup to test
                     self._runs.drill_if_due(schedule, term)
 
     def _order(self, section: WatchSection) -> WatchOrder:
-        """Return what is asked for. A token that cannot be read is said, and keeps no backup from being looked at."""
+        """Build the scan options. If the token file is unreadable, log a warning and continue without it."""
         scope = self._scope
-        order_of = partial(watch_order, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_AT_ONCE)
+        build_options = partial(watch_order, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_AT_ONCE)
         try:
-            return order_of(scope.target)
+            return build_options(scope.target)
         except FileUnreadable as error:
             log_failure(scope.context.events, "watch.token_unread", error, level="warning", **scope.labels)
-            return order_of(scope.target.replace(watch=section.model_copy(update={"token_file": None})))
+            return build_options(scope.target.replace(watch=section.model_copy(update={"token_file": None})))
 
 
 class OutlookRuns:
-    """Works out the outlook on the next minor version, after each health round, from what is known by then; safe from any thread.
+    """Evaluates whether a cluster is ready for the next minor version of etcd. This class is thread-safe.
 
-    Where the configuration has a way to the nodes, they are read in a job of its own: every six hours, and once a member was
-    started, because a start may change all that its node told. Nodes that cannot be read are no error here: a pod often has the
-    configuration and not the keys.
+    The report is updated after each health check. If node access is configured, a separate job inspects the nodes every
+    six hours and after a member restarts, since a restart can invalidate the results. An inaccessible node is only a
+    warning, because the operator's pod often has the configuration but not the credentials.
     """
 
     def __init__(self, scope: ClusterScope) -> None:
@@ -263,31 +268,36 @@ class OutlookRuns:
         self._nodes = NodesRead(why_not=_NOT_YET if scope.read_nodes is not None else "")
 
     def judge(self) -> None:
-        """Work the outlook out from the last health round, the newest snapshot, and what the nodes told."""
+        """Update the report from the last health check, the latest snapshot and the last node inspection."""
         scope = self._scope
         nodes = self._nodes
-        seen = self._scope.watch.last_round
-        if seen is None:
+        observation = self._scope.watch.last_round
+        if observation is None:
             return
         catalogue = scope.state.catalogue
         survey = survey_next_minor(
-            seen,
-            [_surveyed(row, nodes) for row in seen.view.listed],
+            observation,
+            [_surveyed(row, nodes) for row in observation.view.listed],
             newest=catalogue.newest.manifest if catalogue is not None and catalogue.newest is not None else None,
             nodes_read_at=nodes.at,
         )
         scope.update(outlook=UpgradeReport.outlook(survey, cluster=scope.cluster) if survey is not None else None)
 
     def read_nodes(self) -> None:
-        """Read all nodes, if that is due, and judge anew."""
+        """Inspect all nodes and update the report, if an inspection is due."""
         scope = self._scope
-        seen = self._scope.watch.last_round
-        if scope.read_nodes is None or seen is None or not seen.view.listed or not self._is_due(seen):
+        observation = self._scope.watch.last_round
+        if (
+            scope.read_nodes is None
+            or observation is None
+            or not observation.view.listed
+            or not self._is_due(observation)
+        ):
             return
         with scope.job("nodes"):
             at = scope.now()
             try:
-                self._nodes = NodesRead(at, scope.read_nodes(seen), _NOT_TOLD)
+                self._nodes = NodesRead(at, scope.read_nodes(observation), _NOT_TOLD)
             except Cancelled:
                 raise
             except EtcdDrError as error:
@@ -295,16 +305,22 @@ class OutlookRuns:
                 log_failure(scope.context.events, "nodes.unread", error, level="warning", **scope.labels)
             self.judge()
 
-    def _is_due(self, seen: ClusterRound) -> bool:
+    def _is_due(self, observation: ClusterRound) -> bool:
         read_at = self._nodes.at
-        if read_at is None or not timedelta(0) <= (since := self._scope.now() - read_at) < _READ_EVERY:
+        if read_at is None:
             return True
-        return since >= _REST_AFTER_READING and any(_was_started(row, since=read_at) for row in seen.view.listed)
+        age = self._scope.now() - read_at
+        if not timedelta(0) <= age < _READ_EVERY:
+            return True
+        return age >= _REST_AFTER_READING and any(_was_started(row, since=read_at) for row in observation.view.listed)
 
 
 @dataclass(frozen=True, slots=True)
 class NodesRead:
-    """What all nodes told at one time. `why_not` is said of a member whose node did not; empty: no way to it is known."""
+    """The results of inspecting all nodes.
+
+    `missing_reason` explains why a member has no result. It is empty if node access is not configured.
+    """
 
     at: datetime | None = None
     by_member: Mapping[int, SurveyedMember] = field(default_factory=dict)
@@ -312,7 +328,7 @@ class NodesRead:
 
 
 def _surveyed(row: ListedMember, nodes: NodesRead) -> SurveyedMember:
-    """Return what is known of a member, with its node where that still holds."""
+    """Describe a member, including the results from its node unless the member has restarted since the inspection."""
     node = nodes.by_member.get(row.member.id)
     if node is not None and nodes.at is not None and _was_started(row, since=nodes.at):
         return from_outside(row, _STARTED_SINCE)
@@ -335,12 +351,12 @@ def make_controllers(
     leadership: Leadership,
     stack: ExitStack,
 ) -> dict[str, ClusterController]:
-    """Return the controllers by cluster; each store is opened once, and closed with `stack`."""
+    """Create a controller for each cluster. Each store is opened once and is closed when `stack` exits."""
     guard = MemberGuard()
     stores: dict[str, ObjectStore] = {}
     leases = config.kubernetes.leases if config.kubernetes else None
 
-    def make(name: str, target: Target, *, verified_fraction: float) -> ClusterController:
+    def make_controller(name: str, target: Target, *, verified_fraction: float) -> ClusterController:
         section = target.need_store()
         if section.name not in stores:
             stores[section.name] = stack.enter_context(closing(open_store(section, context, config.trust)))
@@ -351,9 +367,9 @@ def make_controllers(
         digests = None
         etcd = None
         if target.watch is not None:
-            watched = with_watched_files(store, target, context)
-            store = watched
-            files = watched.files
+            external_store = with_watched_files(store, target, context)
+            store = external_store
+            files = external_store.files
             stack.callback(files.close)
         archive = Archive(store, layout_of(section, name), context)
         if leases and leases.enabled:
@@ -363,6 +379,12 @@ def make_controllers(
         if target.changes.enabled:
             digests = ChangeDigests(target.scratch_dir, late_after=recording_terms(target).late_after)
             etcd = connect_etcd(target.need_etcd(), context)
+
+        # Inspecting PVCs requires utility pods, which the operator creates only for a recovery.
+        read_nodes = None
+        if (target.control_plane is not None and target.control_plane.pods is None) or target.talos is not None:
+            read_nodes = partial(look_at_nodes, target, context, deadline=_NODES_SECONDS)
+
         scope = ClusterScope(
             target=target,
             archive=archive,
@@ -377,16 +399,13 @@ def make_controllers(
             arbiter=arbiter,
             claim_life=leases.claim_life if leases else timedelta(0),
             digests=digests,
-            read_nodes=partial(look_at_nodes, target, context, deadline=_NODES_SECONDS)
-            # Claims are looked at through keeper pods, which the operator makes for a recovery only.
-            if (target.control_plane is not None and target.control_plane.pods is None) or target.talos is not None
-            else None,
+            read_nodes=read_nodes,
             upkeep_ports=partial(upkeep_ports, target) if target.upkeep.defragment == "when-needed" else None,
         )
         return ClusterController(scope, files, etcd=etcd)
 
     return {
-        cluster.name: make(
+        cluster.name: make_controller(
             cluster.name, targets[cluster.name], verified_fraction=cluster.verify.fraction if cluster.verify else 0.0
         )
         for cluster in config.clusters
@@ -394,7 +413,7 @@ def make_controllers(
 
 
 def first_state(target: Target, *, now: datetime, reading_interval: timedelta) -> ClusterState:
-    """Return what is known of a cluster from its configuration alone."""
+    """Build a cluster's initial state from its configuration."""
     name = target.name or ""
     section = target.schedule
     return ClusterState(

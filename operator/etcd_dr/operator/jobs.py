@@ -1,17 +1,4 @@
-"""Work that goes on in the background: an error ends neither it nor the process, and none of it holds up the process's end.
-
-- What belongs to one part is a `Loop` of it. What comes by the clock, for each cluster, is a job of the
-  `JobScheduler`: APScheduler, with what it lacks for that.
-- Its jobs are due by the wall clock: where that is set back by a day, nothing would run for a day. They move back with it.
-- An error in its own thread ends the thread, and every job with it (apscheduler/schedulers/blocking.py). Here it is logged, and
-  the thread goes on.
-- `shutdown(wait=True)` waits for jobs under the lock that a job needs to ask for another one (base.py). `stop` does not.
-- Its crontab reads weekday 0 as Monday and joins day-of-month and day-of-week with *and*: slots come from
-  domain/snapshots/schedule.py.
-- Its intervals begin with the first run, so the rounds of all clusters would come at the same instant: ours have a phase.
-- It asks for each missed run, which after a leap of the clock by years would be gigabytes of moments: ours skip them.
-- What fails in the background is an event (`log_failure`), and so is what libraries log.
-"""
+"""Threading helpers for background work that must survive errors and must not block process exit."""
 
 from __future__ import annotations
 
@@ -33,22 +20,25 @@ from etcd_dr.errors import EtcdDrError
 from etcd_dr.ports.context import Clock, EventSink, Level
 
 _FIRST_PAUSE_SECONDS = 1.0
-_NOTICED_SECONDS = 1.0  # slower corrections delay a job by less than this
+_NOTICED_SECONDS = 1.0  # smaller clock corrections barely delay a job
 _ONE_INSTANT_SECONDS = 0.1
 _AFTER_ERROR_SECONDS = 5.0
-_LONGEST_WAIT_SECONDS = 2.0  # a clock that is set back between two readings makes a wait of a day
+_LONGEST_WAIT_SECONDS = 2.0  # a backward clock jump could otherwise cause a very long wait
 _SKIPPED = 'Execution of job "%s" skipped'
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Loop:
-    """Calls `work` again and again in a thread of its own, until it is stopped.
+    """Calls `work` repeatedly in a daemon thread until the loop is stopped.
 
-    - Between two calls it rests for `every` seconds, or for as many as `work` returned; `wake` ends the rest.
-    - An error never ends it: `failed` hears of it, and then it rests for a second, whatever wakes it, and for twice as long after
-      each further error, up to `longest`. One that has worked for longer than that before begins with a second again.
-    - Work that waits by itself does so with `pause`, or with `woken`, which is set to wake it and to stop it. `last`
-      is done at the end, in the same thread.
+    Between calls, the loop sleeps for the number of seconds that `work` returned, or for `interval` if it returned
+    None. `wake` interrupts this sleep.
+
+    Exceptions are passed to `on_error` and followed by an exponential backoff from one second to `max_backoff`, which
+    `wake` does not interrupt. The backoff resets after a call that succeeded or ran for longer than `max_backoff`.
+
+    If `work` needs to wait, it should use `pause` or `wake_event`, which both respond to a stop request. `on_stop` runs
+    in the loop's thread before the thread exits.
     """
 
     def __init__(
@@ -87,61 +77,67 @@ class Loop:
         self._thread.start()
 
     def wake(self) -> None:
-        """Do the work at once, or once more where it is being done."""
+        """Run `work` now, or again as soon as the current call returns."""
         self.woken.set()
 
     def pause(self, seconds: float) -> None:
-        """Return after so many seconds, and at once when it is to stop."""
+        """Sleep for `seconds`, or until a stop is requested."""
         self._stopping.wait(seconds)
 
     def ask_to_stop(self) -> None:
-        """Let it end after what it does just now, and do not wait."""
+        """Signal the loop to stop after the current call, without waiting for it."""
         self._stopping.set()
         self.woken.set()
 
     def stop(self) -> bool:
-        """End it, wait for that (for `ends_within` seconds at most), and say whether it has ended. Safe to call
-        twice, and without a start."""
+        """Stop the loop, wait up to `stop_timeout` seconds, and return whether the thread has exited.
+
+        It is safe to call this method twice or before `start`.
+        """
         self.ask_to_stop()
         if self._thread.is_alive():
             self._thread.join(self._ends_within)
         return not self._thread.is_alive()
 
     def _run(self) -> None:
-        pause = _FIRST_PAUSE_SECONDS
+        backoff = _FIRST_PAUSE_SECONDS
         while not self.is_stopping:
-            begun_at = time.monotonic()
+            started_at = time.monotonic()
             try:
-                rest = self._work()
-            except Exception as error:  # noqa: BLE001 - without this thread nothing of this kind is ever done again
+                delay = self._work()
+            except Exception as error:  # noqa: BLE001 - the thread must survive any error
                 self._on_error(error)
-                if time.monotonic() - begun_at > self._longest:
-                    pause = _FIRST_PAUSE_SECONDS
-                self.pause(pause)
-                pause = min(2 * pause, self._longest)
+                if time.monotonic() - started_at > self._longest:
+                    backoff = _FIRST_PAUSE_SECONDS
+                self.pause(backoff)
+                backoff = min(2 * backoff, self._longest)
             else:
-                pause = _FIRST_PAUSE_SECONDS
-                self.woken.wait(self._every if rest is None else rest)
+                backoff = _FIRST_PAUSE_SECONDS
+                self.woken.wait(self._every if delay is None else delay)
                 self.woken.clear()
         try:
             self._last()
-        except Exception as error:  # noqa: BLE001 - as above
+        except Exception as error:  # noqa: BLE001 - `on_error` reports every error
             self._on_error(error)
 
 
 @contextmanager
 def held(lock: Lock, *, seconds: float = 0) -> Iterator[bool]:
-    """Hold a lock that is to be had within so many seconds, and yield whether it is."""
-    is_held = lock.acquire(timeout=seconds)
+    """Try to acquire `lock` within `seconds`, yield whether it was acquired, and release it on exit."""
+    acquired = lock.acquire(timeout=seconds)
     try:
-        yield is_held
+        yield acquired
     finally:
-        if is_held:
+        if acquired:
             lock.release()
 
 
 class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 has no type hints
-    """`options` are APScheduler's; the wall clock of `clock` is to be the machine's, which APScheduler reads itself."""
+    """A background scheduler that survives clock changes and internal errors.
+
+    `options` are passed to APScheduler. `clock` must be the system clock, because APScheduler reads that clock
+    directly.
+    """
 
     def __init__(self, *, clock: Clock, events: EventSink, **options: Any) -> None:
         super().__init__(**options)
@@ -151,11 +147,11 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
 
     @property
     def is_alive(self) -> bool:
-        """Whether jobs are begun: it was started, was not stopped, and its thread is there."""
+        """Whether the scheduler is running and its thread is alive."""
         return bool(self.running and self._thread is not None and self._thread.is_alive())
 
     def stop(self) -> None:
-        """Begin no more jobs, and wait for those under way. Safe when nothing was started."""
+        """Stop scheduling jobs and wait for the running ones. Do nothing if the scheduler is not running."""
         if not self.running:
             return
         self.shutdown(wait=False)
@@ -166,17 +162,17 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
         try:
             self._follow_clock()
             wait_seconds: float | None = super()._process_jobs()
-        except Exception as error:  # noqa: BLE001 - without this thread no job is ever begun
-            if self.running:  # in the middle of it, a stop looks like a failure
+        except Exception as error:  # noqa: BLE001 - the scheduler thread must survive any error
+            if self.running:  # errors are expected during shutdown
                 log_failure(self._events, "scheduler.failed", error)
             return _AFTER_ERROR_SECONDS
         return None if wait_seconds is None else min(wait_seconds, _LONGEST_WAIT_SECONDS)
 
     def _follow_clock(self) -> None:
-        """Bring every job forward by as much as the wall clock was set back since the last look."""
-        before = self._ahead_seconds
+        """If the wall clock has moved backward, move the next run time of every job back by the same amount."""
+        previous_offset = self._ahead_seconds
         self._ahead_seconds = self._wall_ahead_of_steady()
-        back_seconds = before - self._ahead_seconds
+        back_seconds = previous_offset - self._ahead_seconds
         if back_seconds < _NOTICED_SECONDS:
             return
         self._events.emit("clock.set_back", level="warning", seconds=round(back_seconds))
@@ -184,16 +180,20 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
             job.modify(next_run_time=job.next_run_time - timedelta(seconds=back_seconds))
 
     def _wall_ahead_of_steady(self) -> float:
-        """Read both clocks as if at one instant: a pause in between would look like a wall clock that was set."""
+        """Return the offset of the wall clock from the monotonic clock, in seconds.
+
+        The measurement is repeated if the thread was paused between the two reads, since that would resemble a clock
+        change.
+        """
         while True:
-            begun = self._clock.monotonic()
-            ahead_seconds = self._clock.now().timestamp() - begun
-            if self._clock.monotonic() - begun < _ONE_INSTANT_SECONDS:
-                return ahead_seconds
+            started_at = self._clock.monotonic()
+            offset_seconds = self._clock.now().timestamp() - started_at
+            if self._clock.monotonic() - started_at < _ONE_INSTANT_SECONDS:
+                return offset_seconds
 
 
 class CronSlotTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has no type hints
-    """Fires once for each slot of a schedule, its jitter included."""
+    """Fires once for each slot of a cron schedule, delayed by the slot's jitter."""
 
     __slots__ = ("schedule",)
 
@@ -201,7 +201,7 @@ class CronSlotTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has n
         self.schedule = schedule
 
     def get_next_fire_time(self, previous_fire_time: datetime | None, now: datetime) -> datetime:
-        """Return the start of the first slot that starts after now, and after the previous one."""
+        """Return the first slot start that is later than both `now` and the previous fire time."""
         reference = max(previous_fire_time or now, now)
         slot = self.schedule.last_at_or_before(reference)
         while (start := self.schedule.start_of(slot)) <= reference:
@@ -212,8 +212,8 @@ class CronSlotTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has n
         return f"cron[{self.schedule.fields} {self.schedule.time_zone}]"
 
 
-class SteadyTrigger(BaseTrigger):  # type: ignore[misc]  # as above
-    """Fires once in each period, at a place in it that the job's name decides: evenly for many, always the same for one."""
+class SteadyTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has no type hints
+    """Fires once per period, at a fixed offset derived from the job name so that jobs are spread evenly."""
 
     __slots__ = ("period", "phase")
 
@@ -222,7 +222,7 @@ class SteadyTrigger(BaseTrigger):  # type: ignore[misc]  # as above
         self.phase = period * (int.from_bytes(sha256(name.encode()).digest()[:8], "big") / 2**64)
 
     def get_next_fire_time(self, previous_fire_time: datetime | None, now: datetime) -> datetime:
-        """Return the first moment of this phase after now, and after the previous one."""
+        """Return the first fire time that is later than both `now` and the previous fire time."""
         since_epoch = max(previous_fire_time or now, now) - _EPOCH - self.phase
         return _EPOCH + self.phase + (since_epoch // self.period + 1) * self.period
 
@@ -230,20 +230,20 @@ class SteadyTrigger(BaseTrigger):  # type: ignore[misc]  # as above
         return f"every {self.period}, offset {self.phase}"
 
 
-def log_failure(events: EventSink, event: str, error: Exception, *, level: Level = "error", **place: str) -> None:
-    """Log an error with its next step and its context; `place` says where it belongs, such as a cluster."""
-    ours = as_ours(error)
-    evidence = {f"context_{key}": value for key, value in ours.context.items()}
-    events.emit(event, level=level, **place, **error_fields(ours), **evidence)
+def log_failure(events: EventSink, event: str, error: Exception, *, level: Level = "error", **labels: str) -> None:
+    """Log an error with its hint and context. `labels` are additional log fields, such as the cluster name."""
+    wrapped = as_ours(error)
+    evidence = {f"context_{key}": value for key, value in wrapped.context.items()}
+    events.emit(event, level=level, **labels, **error_fields(wrapped), **evidence)
 
 
 def error_fields(error: EtcdDrError) -> dict[str, str]:
-    """Return what an event says of an error."""
+    """Return the log fields that describe an error."""
     return {"error_code": error.code, "error": str(error), "next_step": error.next_step}
 
 
 def as_ours(error: Exception) -> EtcdDrError:
-    """Return an error as one of ours, which has a code to count; an unexpected one with where it happened."""
+    """Return an EtcdDrError unchanged, or wrap any other exception in one that includes the traceback."""
     if isinstance(error, EtcdDrError):
         return error
     return EtcdDrError(
@@ -255,16 +255,15 @@ def as_ours(error: Exception) -> EtcdDrError:
 
 @contextmanager
 def library_logs_as_events(events: EventSink) -> Iterator[None]:
-    """Send what libraries log to `events` alone, as `library.log`, until the end of the context; then all is as it was.
+    """Temporarily redirect library logs and Python warnings to `events`, so that the output contains only JSON lines.
 
-    This includes Python warnings, with the logger name `py.warnings`.
-    So a log of JSON lines has nothing else in it. Warnings and worse only, whatever level is asked for: at lower levels libraries
-    write requests with their headers, and those hold credentials.
+    Records are emitted as `library.log` events, and Python warnings use the logger name `py.warnings`. Records below
+    WARNING are always dropped, because they can include request headers that contain credentials.
     """
     root = logging.getLogger()
     handler = _LibraryHandler(events)
-    before = root.handlers[:]
-    level = root.level
+    previous_handlers = root.handlers[:]
+    previous_level = root.level
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
     logging.captureWarnings(capture=True)
@@ -272,13 +271,16 @@ def library_logs_as_events(events: EventSink) -> Iterator[None]:
         yield
     finally:
         logging.captureWarnings(capture=False)
-        root.handlers[:] = before
-        root.setLevel(level)
+        root.handlers[:] = previous_handlers
+        root.setLevel(previous_level)
 
 
 class _LibraryHandler(logging.Handler):
-    """Emits each record with the last frame of its exception. That a job still runs when its next run is due is reported
-    once for each job: while a member hangs it is so every round."""
+    """Emits log records as events, including the innermost frame of any exception.
+
+    APScheduler's warning about a skipped run is emitted only once per job, because it repeats for as long as a member
+    hangs.
+    """
 
     def __init__(self, events: EventSink) -> None:
         super().__init__(logging.WARNING)
@@ -294,19 +296,19 @@ class _LibraryHandler(logging.Handler):
         )
 
     def _is_known(self, record: logging.LogRecord) -> bool:
-        """Whether this is a skipped run of a job that was reported before (apscheduler/schedulers/base.py)."""
+        """Return whether the record repeats a warning about a skipped job (see apscheduler/schedulers/base.py)."""
         if not str(record.msg).startswith(_SKIPPED) or not isinstance(record.args, tuple) or not record.args:
             return False
         job = str(getattr(record.args[0], "name", record.args[0]))
-        known = job in self._late_jobs
+        was_reported = job in self._late_jobs
         self._late_jobs.add(job)
-        return known
+        return was_reported
 
 
 def _message_of(record: logging.LogRecord) -> str:
     try:
         return record.getMessage()
-    except (TypeError, ValueError):  # the library's arguments do not fit its own format
+    except (TypeError, ValueError):  # the arguments do not match the format string
         return str(record.msg)
 
 
@@ -315,5 +317,5 @@ def _failure_of(record: logging.LogRecord) -> dict[str, str]:
     if error is None:
         return {}
     frames = traceback.extract_tb(error.__traceback__)
-    place = {"place": f"{frames[-1].name}:{frames[-1].lineno}"} if frames else {}
-    return {"error": "".join(traceback.format_exception_only(error)).strip(), **place}
+    location = {"place": f"{frames[-1].name}:{frames[-1].lineno}"} if frames else {}
+    return {"error": "".join(traceback.format_exception_only(error)).strip(), **location}

@@ -1,12 +1,12 @@
-"""Leadership of the operator process: by leases, by the store alone while no lease can be had, or as the only replica.
+"""Leader election for operator replicas.
 
-- One thread makes a round each retry period (`LeaseHolder`). All others get what is known, at once: whether a term runs is a
-  matter of the clock, also for a process that was just woken from a pause.
-- When no round has succeeded for the duration of a lease, survival mode begins: urgent work is let through for every
-  cluster, and the store keeps replicas apart. The first round that succeeds ends it.
-- Leases are released at the end, once work has ended, and while no work is under way where another replica asks.
-- A replica whose store is not usable (store_check.py) asks for no lease, and takes only a lease that no other replica
-  wants. A misconfigured pod of a stalled rollout therefore takes no cluster away from a working pod.
+- One thread renews the leases in every retry period. Other threads read its cached state without blocking. Terms expire
+  by the clock, so a process that was suspended cannot act on an expired lease.
+- If no election round succeeds for a full lease duration, the process enters *survival mode*. Urgent work is then
+  allowed for every cluster, and replicas coordinate through the store. The next successful round exits this mode.
+- A lease is released at shutdown or at another replica's request, but only when no work is running.
+- A replica whose store is not usable (operator/store_check.py) requests no leases, and acquires only leases that no
+  other replica wants. A misconfigured pod in a stalled rollout therefore cannot take a cluster from a working pod.
 """
 
 from __future__ import annotations
@@ -41,17 +41,21 @@ from etcd_dr.wiring import open_leases
 
 @dataclass(eq=False, kw_only=True)
 class LeaseHolder:
-    """Gets, keeps and shares the leases of all clusters, for a process called `me`. A round of it:
+    """Acquires, renews and balances the leases of all clusters for one replica.
 
-    1. Renew what is led, the longest unrenewed first: nothing else may cost a term.
-    2. List all leases, and see what changed.
-    3. Renew what another replica's request had made unwritable in step 1, and end the terms that ran out or were taken.
-    4. Let go of what a replica with fewer leases asked for, or what this one fails at, where no work is under way.
-    5. Try for what is free; ask for what is missing to a fair share.
+    Each election round has these steps:
 
-    A call that is not answered ends the round: terms run out while others wait in vain. A refusal of one lease is kept for
-    the end of the round, so that it does not cost the others. `renew_and_share` and `release_all` belong to one thread at a
-    time. `now` is a steady clock, in seconds, that also counts while the machine sleeps.
+    1. Renew the held leases, least recently renewed first, so that no other call can delay a renewal.
+    2. List all leases.
+    3. Retry renewals that conflicted with a handover request, and close terms that expired or were taken over.
+    4. Release idle leases that another replica requested, or for which this replica's work keeps failing.
+    5. Acquire free leases, and request more until this replica has its fair share.
+
+    If the API is unreachable, the round stops so that further timeouts do not delay renewals. An error that affects one
+    lease is raised only after the other leases are processed.
+
+    `renew_and_balance` and `release_all` must not run concurrently. The other public methods are thread-safe. `now`
+    must be a monotonic clock, in seconds, that keeps counting while the machine is suspended.
     """
 
     clusters: Iterable[str]
@@ -71,33 +75,33 @@ class LeaseHolder:
         self._given_up: set[str] = set()
         self._reluctant: set[str] = set()
         self._lock = RLock()
-        """Held while a term is looked at to begin work in it, and while it is given away."""
+        """Prevents work from starting in a term while its lease is being handed over."""
 
     def begun(self, cluster: str, fencing: int) -> None:
-        """A term begins. This and what follows is called in the thread of the rounds; it is quick, and raises nothing."""
+        """Handle the start of a term. This hook runs in the election thread and must not block or raise."""
 
     def ended(self, cluster: str, reason: str) -> None:
-        """A term is over."""
+        """Handle the end of a term. This hook runs in the election thread and must not block or raise."""
 
-    def is_busy(self, cluster: str) -> bool:  # noqa: ARG002 - for those who work
-        """Whether work is under way, so that the lease is not given to another replica."""
+    def is_busy(self, cluster: str) -> bool:  # noqa: ARG002 - used by subclasses
+        """Return whether work is running for the cluster, which prevents a lease handover."""
         return False
 
     def leads(self, cluster: str) -> bool:
-        """Tell whether this process leads now; from any thread."""
+        """Return whether this process is currently the cluster's leader."""
         return self._candidacies[cluster].leads(self.now())
 
     def fencing(self, cluster: str) -> int | None:
-        """Return the number of the term that was seen last, of any replica; from any thread."""
+        """Return the latest observed term number, regardless of the holder, or None if no lease is known."""
         record = self._candidacies[cluster].record
         return record.transitions if record is not None else None
 
     def holder(self, cluster: str) -> str:
-        """Return who holds it as far as is known here, empty where it is free; from any thread."""
+        """Return the last known holder of the lease, or an empty string if it is free."""
         return self._candidacies[cluster].holder(self.now())
 
     def was_ours(self, cluster: str) -> bool:
-        """Tell whether the lease, as it was seen last, has our name, whether or not it lapsed; from any thread."""
+        """Return whether this replica is the last known holder of the lease, even if the lease has expired."""
         record = self._candidacies[cluster].record
         return record is not None and record.holder == self.me
 
@@ -106,12 +110,15 @@ class LeaseHolder:
         return Spread.seen(tuple(self._candidacies.values()), me=self.me, now=self.now())
 
     def give_way(self, cluster: str) -> None:
-        """Let go of a lease that is held, at the next opportunity, and let others come first; from any thread."""
+        """Release the lease at the next opportunity, and give other replicas priority to acquire it."""
         if self.leads(cluster):
             self._given_up.add(cluster)
 
     def renew_and_share(self) -> None:
-        """Make one round. Raises the KubernetesError that ended it, or the last refusal; terms that ran out are ended."""
+        """Run one election round.
+
+        Raises KubernetesError if an API call failed. Expired terms are closed even in that case.
+        """
         self._refusal = None
         try:
             self._renew(self._led())
@@ -130,19 +137,22 @@ class LeaseHolder:
             raise self._refusal
 
     def release_all(self, reason: str) -> None:
-        """Let go of everything, so that other replicas take it at once. Raises KubernetesError: then the rest runs out."""
-        led = self._led()
-        for candidacy in led:
-            self._end(candidacy, reason)  # first: whatever the API answers, nothing is done here any more
-        for candidacy in led:
+        """Release all leases so that other replicas can take over immediately.
+
+        Raises KubernetesError on failure, in which case the remaining leases are left to expire.
+        """
+        leading = self._led()
+        for candidacy in leading:
+            self._end(candidacy, reason)  # stop leading first, even if the API calls fail
+        for candidacy in leading:
             self._release(candidacy)
         if self._unreleased:
             self._see()
             self._release_rest()
 
     def _led(self) -> list[Candidacy]:
-        led = [each for each in self._candidacies.values() if each.renewed_at is not None]
-        return sorted(led, key=lambda each: each.renewed_at or 0.0)
+        leading = [candidacy for candidacy in self._candidacies.values() if candidacy.renewed_at is not None]
+        return sorted(leading, key=lambda candidacy: candidacy.renewed_at or 0.0)
 
     def _renew(self, candidacies: Iterable[Candidacy]) -> None:
         for candidacy in list(candidacies):
@@ -153,16 +163,16 @@ class LeaseHolder:
                 self._unwritable.add(candidacy.cluster)
 
     def _see(self) -> None:
-        shown = {record.cluster: record for record in self.leases.list()}
+        records = {record.cluster: record for record in self.leases.list()}
         at = self.now()
         for cluster, before in self._candidacies.items():
-            after = before.observe(shown.get(cluster), at=at)
+            after = before.observe(records.get(cluster), at=at)
             self._candidacies[cluster] = after
             if after.holder(at) not in ("", self.me):
                 self._reluctant.discard(cluster)
             if before.renewed_at is not None and after.renewed_at is None:
-                taker = after.record.holder if after.record is not None else ""
-                self.ended(cluster, f"{taker} acquired the lease" if taker else "the lease was lost")
+                new_holder = after.record.holder if after.record is not None else ""
+                self.ended(cluster, f"{new_holder} acquired the lease" if new_holder else "the lease was lost")
             if self.exchange is not None and after.renewed_at is None:
                 has_other_leader = after.holder(at) != ""
                 self.exchange.follow(cluster, after.record.status if after.record and has_other_leader else "")
@@ -193,7 +203,7 @@ class LeaseHolder:
             self._unreleased.add(candidacy.cluster)
 
     def _release_rest(self) -> None:
-        """Let go, over its newest state, of what a request of another replica had made unwritable."""
+        """Retry the releases that conflicted with a handover request, using the latest version of each lease."""
         for cluster in sorted(self._unreleased):
             candidacy = self._candidacies[cluster]
             if candidacy.renewed_at is None and candidacy.record is not None and candidacy.record.holder == self.me:
@@ -201,56 +211,58 @@ class LeaseHolder:
         self._unreleased.clear()
 
     def _reason_to_give(self, candidacy: Candidacy) -> str:
-        """Return why to let go, empty for no reason."""
+        """Return the reason to release a lease, or an empty string to keep it."""
         if candidacy.cluster in self._given_up:
             self._reluctant.add(candidacy.cluster)
             return "releasing the lease after repeated failures so that another replica can take over"
         if should_give(candidacy, self.spread, now=self.now()):
-            return (
-                f"handing over leadership to {candidacy.record.wanted_by if candidacy.record else ''} to balance the "
-                "load"
-            )
+            requester = candidacy.record.wanted_by if candidacy.record else ""
+            return f"handing over leadership to {requester} to balance the load"
         return ""
 
     def _acquire(self) -> None:
-        """Try for what is free, as long as the terms that there are need no renewal: the rest comes with the next round."""
-        until = self.now() + self.timings.retry_seconds
+        """Try to acquire free leases, but stop after one retry period so that renewals are not delayed."""
+        deadline = self.now() + self.timings.retry_seconds
         for candidacy in in_own_order(self._candidacies.values(), self.me):
-            is_reluctant = candidacy.cluster in self._reluctant or not self.is_store_usable(candidacy.cluster)
-            if self.now() < until and may_acquire(candidacy, self.spread, now=self.now(), is_reluctant=is_reluctant):
+            has_low_priority = candidacy.cluster in self._reluctant or not self.is_store_usable(candidacy.cluster)
+            if self.now() < deadline and may_acquire(
+                candidacy, self.spread, now=self.now(), is_reluctant=has_low_priority
+            ):
                 if not self._write(candidacy.acquisition(self.context.clock.now())):
-                    continue  # another replica was faster; the next round shows which
+                    continue  # another replica won, and the next round will show the new holder
                 self._reluctant.discard(candidacy.cluster)
                 if self.leads(candidacy.cluster):
                     self.begun(candidacy.cluster, self.fencing(candidacy.cluster) or 0)
 
     def _write(self, record: LeaseRecord) -> bool:
-        """Write a record and say whether that was done. A term counts from when the call was begun.
+        """Write a lease, and return False if the write conflicted or was rejected.
 
-        False: another replica was faster, or this lease is refused. Raises ApiUnreachable.
+        The term is measured from the start of the call. Raises ApiUnreachable if the API does not respond.
         """
         if self.exchange is not None and record.holder == self.me:
             record = replace(record, status=self.exchange.publish(record.cluster))
-        begun_at = self.now()
+        started_at = self.now()
         try:
             stored = self.leases.put(record)
         except ApiUnreachable:
             raise
         except ResourceConflict:
             return False
-        except KubernetesError as refusal:
-            self._refusal = refusal
+        except KubernetesError as error:
+            self._refusal = error
             return False
         before = self._candidacies[record.cluster]
         at = self.now()
-        is_others = stored.holder not in ("", self.me)  # then we have only asked for it
-        after = before.observe(stored, at=at) if is_others else before.written(stored, begun_at=begun_at, at=at)
+        if stored.holder in ("", self.me):
+            after = before.written(stored, begun_at=started_at, at=at)
+        else:  # the write was only a handover request
+            after = before.observe(stored, at=at)
         self._candidacies[record.cluster] = after
         return True
 
 
 class _TermSwitch(CancellationSwitch):
-    """Cancels the work of one term; it counts as cancelled as soon as the process is asked to stop, too."""
+    """A cancellation switch for one term that also reports cancellation when the process shuts down."""
 
     def __init__(self, process: Cancellation) -> None:
         super().__init__()
@@ -267,7 +279,7 @@ class _TermSwitch(CancellationSwitch):
 
 @dataclass(frozen=True, slots=True)
 class _OpenTerm(Term):
-    """A term with work under way in it."""
+    """A leadership term in which work is running."""
 
     cancellation: _TermSwitch
     overtaken: _TermSwitch
@@ -279,10 +291,10 @@ class _OpenTerm(Term):
 
 @dataclass(eq=False, kw_only=True)
 class LeaseLeadership(LeaseHolder):
-    """Implements ports.operator.Leadership; `start` and `stop` belong to one thread.
+    """Implements `Leadership` with Kubernetes Leases.
 
-    `look` is asked for a look at a cluster's schedule whenever this process has come to lead it, and for all of them when
-    survival mode begins.
+    `check_schedule` is called for a cluster when this process becomes its leader, and for all clusters when survival
+    mode starts. Call `start` and `stop` from the same thread.
     """
 
     look: Callable[[str], object]
@@ -293,11 +305,15 @@ class LeaseLeadership(LeaseHolder):
         self.mode = LeadershipMode.LEASES
         self._answered_at = self.now()
         self._survival_begun_at = 0.0
-        self.silence = self._silence_code = ""
-        every = self.timings.retry_seconds
-        ends_within = 2 * self.timings.request_seconds + self.timings.retry_seconds
-        failed = partial(log_failure, self.context.events, "leases.failed")
-        self._loop = Loop("leases", self.round, every=every, failed=failed, ends_within=ends_within)
+        self.silence = ""
+        self._silence_code = ""
+        self._loop = Loop(
+            "leases",
+            self.round,
+            every=self.timings.retry_seconds,
+            failed=partial(log_failure, self.context.events, "leases.failed"),
+            ends_within=2 * self.timings.request_seconds + self.timings.retry_seconds,
+        )
         self.start = self._loop.start
 
     def status(self, cluster: str) -> LeadershipStatus:
@@ -310,7 +326,8 @@ class LeaseLeadership(LeaseHolder):
     def work(self, cluster: str, *, is_urgent: bool = False) -> Iterator[Term | None]:
         with self._lock:
             term = self._open_term(cluster, is_urgent=is_urgent)
-            self._open += [term] if term is not None else []
+            if term is not None:
+                self._open.append(term)
         if term is None:
             yield None
             return
@@ -323,31 +340,31 @@ class LeaseLeadership(LeaseHolder):
                 self._open.remove(term)
 
     def stop(self, *, is_clean: bool) -> None:
-        """Make no more rounds, and let go of what is led, unless work goes on in spite of the stop."""
-        has_ended = self._loop.stop()
-        if is_clean and has_ended:
-            with suppress(KubernetesError):  # then they run out
+        """Stop the election thread, and release the leases if all work has finished (`is_clean`)."""
+        has_stopped = self._loop.stop()
+        if is_clean and has_stopped:
+            with suppress(KubernetesError):  # unreleased leases will expire
                 self.release_all("the operator is shutting down")
 
     def round(self) -> float:
-        """Make one round, and return after how many seconds the next one is due."""
-        begun_at = self.now()
+        """Run one election round and return the number of seconds until the next round."""
+        started_at = self.now()
         try:
             self.renew_and_share()
-        except Exception as error:  # noqa: BLE001 - an API whose answers nobody foresaw is one that does not answer
-            unforeseen = KubernetesError(f"unexpected {type(error).__name__}: {error}")
-            self._not_answered(error if isinstance(error, KubernetesError) else unforeseen)
+        except Exception as error:  # noqa: BLE001 - any unexpected error counts as an API outage
+            wrapped = KubernetesError(f"unexpected {type(error).__name__}: {error}")
+            self._not_answered(error if isinstance(error, KubernetesError) else wrapped)
         else:
             self._answered()
         self._tell_overtaken()
-        return max(0.1, begun_at + self.timings.retry_seconds - self.now())
+        return max(0.1, started_at + self.timings.retry_seconds - self.now())
 
     def _open_term(self, cluster: str, *, is_urgent: bool) -> _OpenTerm | None:
         process = self.context.cancellation
         term = _OpenTerm(cluster, _TermSwitch(process), _TermSwitch(process), LeadershipMode.LEASES, holder=self.me)
         if self.leads(cluster):
             return replace(term, fencing=self.fencing(cluster))
-        if is_urgent and self.mode is LeadershipMode.SURVIVAL:  # begun just now, perhaps, by the thread of the rounds
+        if is_urgent and self.mode is LeadershipMode.SURVIVAL:  # the election thread may have just set this mode
             survived = self.now() - self._survival_begun_at
             led_last = self.was_ours(cluster)
             return replace(term, mode=LeadershipMode.SURVIVAL, led_last=led_last, survived_seconds=survived)
@@ -360,21 +377,23 @@ class LeaseLeadership(LeaseHolder):
     def ended(self, cluster: str, reason: str) -> None:
         self.context.events.emit("leadership.ended", cluster=cluster, reason=reason, holder=self.me)
         with self._lock:
-            over = [each.cancellation for each in self._open if each.cluster == cluster and each.fencing is not None]
-        for switch in over:
+            switches = [
+                term.cancellation for term in self._open if term.cluster == cluster and term.fencing is not None
+            ]
+        for switch in switches:
             switch.cancel(reason)
 
     def is_busy(self, cluster: str) -> bool:
-        return any(each.cluster == cluster for each in self._open)
+        return any(term.cluster == cluster for term in self._open)
 
     def _tell_overtaken(self) -> None:
-        """Stop work of a term that is not the last one any more: another replica leads, and may do the same work."""
+        """Cancel work from superseded terms, because the new leader may be doing the same work."""
         with self._lock:
-            opened = [each for each in self._open if each.fencing is not None]
-        for each in opened:
-            status = self.status(each.cluster)
-            if status.holder not in ("", self.me) and status.fencing != each.fencing:
-                each.stop(f"{status.holder} is now the leader")
+            terms = [term for term in self._open if term.fencing is not None]
+        for term in terms:
+            status = self.status(term.cluster)
+            if status.holder not in ("", self.me) and status.fencing != term.fencing:
+                term.stop(f"{status.holder} is now the leader")
 
     def _answered(self) -> None:
         self._answered_at = self.now()
@@ -384,12 +403,12 @@ class LeaseLeadership(LeaseHolder):
             self.context.events.emit("survival.ended")
 
     def _not_answered(self, error: KubernetesError) -> None:
-        if error.code != self._silence_code:  # once, and not with each round of an outage
+        if error.code != self._silence_code:  # log only once per outage
             self.context.events.emit("leases.unanswered", level="warning", error_code=error.code, error=str(error))
         self.silence = str(error)
         self._silence_code = error.code
-        silent_seconds = self.now() - self._answered_at
-        if self.mode is LeadershipMode.LEASES and silent_seconds >= self.timings.lease_seconds:
+        outage_seconds = self.now() - self._answered_at
+        if self.mode is LeadershipMode.LEASES and outage_seconds >= self.timings.lease_seconds:
             self._survival_begun_at = self.now()
             self.mode = LeadershipMode.SURVIVAL
             self.context.events.emit(
@@ -405,7 +424,7 @@ class LeaseLeadership(LeaseHolder):
 
 
 class SoleLeadership:
-    """Implements ports.operator.Leadership."""
+    """Implements `Leadership` for a single replica, which always leads every cluster."""
 
     mode = LeadershipMode.SOLE
     silence = ""
@@ -423,18 +442,18 @@ class SoleLeadership:
         self,
         cluster: str,
         *,
-        is_urgent: bool = False,  # noqa: ARG002 - the port asks for it; here all work is let through
+        is_urgent: bool = False,  # noqa: ARG002 - required by the protocol
     ) -> Iterator[Term | None]:
         yield Term(cluster=cluster, cancellation=self._cancellation, overtaken=self._cancellation)
 
     def give_way(self, cluster: str) -> None:
-        """There is no other replica."""
+        """Do nothing, because there is no other replica to take over."""
 
     def start(self) -> None:
-        """Nothing needs to be done."""
+        pass
 
     def stop(self, *, is_clean: bool) -> None:
-        """Nothing needs to be done."""
+        pass
 
 
 def make_leadership(
@@ -446,7 +465,10 @@ def make_leadership(
     exchange: StatusExchange | None = None,
     is_store_usable: Callable[[str], bool] = lambda _: True,
 ) -> SoleLeadership | LeaseLeadership:
-    """Return leadership by leases where Kubernetes is configured, else that of a process alone. Raises ConfigError."""
+    """Create lease-based leadership if leases are enabled, or single-replica leadership otherwise.
+
+    Raises ConfigError if the Kubernetes settings are invalid.
+    """
     names = tuple(clusters)
     if section is None or not section.leases.enabled:
         return SoleLeadership(names, context.cancellation)
@@ -470,22 +492,22 @@ def make_leadership(
 
 
 def replica_name(context: Context) -> str:
-    """Return what this process is called among the replicas: its host, and a word that no other process has."""
+    """Return a unique name for this process, made of the host name and a random token."""
     return f"{socket.gethostname()}_{context.tokens.token()}"
 
 
 def leadership_lines(leadership: Leadership) -> tuple[str, ...]:
-    """Return what a probe says of leadership; nothing where there is one process only."""
+    """Return the leadership summary for the readiness probe. It is empty if leases are disabled."""
     if leadership.mode is LeadershipMode.SOLE:
         return ()
-    led = [status for status in leadership.statuses() if status.leads]
-    lines = [f"{status.cluster}: this replica is the leader (term {status.fencing})" for status in led]
+    leading = [status for status in leadership.statuses() if status.leads]
+    lines = [f"{status.cluster}: this replica is the leader (term {status.fencing})" for status in leading]
     if leadership.mode is LeadershipMode.SURVIVAL:
         return (
             f"survival mode: leases are unavailable ({leadership.silence}); using the store to coordinate replicas",
             *lines,
         )
     return (
-        f"lease mode: leader for {len(led)} of {count(len(leadership.statuses()), 'cluster')}",
+        f"lease mode: leader for {len(leading)} of {count(len(leadership.statuses()), 'cluster')}",
         *lines,
     )

@@ -1,10 +1,10 @@
-"""Notifications: listens to the status board, remembers what each receiver was sent of each cluster, and sends what is new.
+"""Sends notifications about changes on the status board.
 
-- Jobs never wait for a receiver. Each receiver has a thread and a bounded queue, so one that does not answer holds up no
-  other; what does not fit into its queue is dropped and counted.
-- Of several replicas the one that leads a cluster sends. One that stops leading forgets what it sent, so what is still
-  wrong is sent once more by the next one: twice is better than never. The same holds for a restart.
-- A message that was not delivered is counted and logged, and not kept: the next one says what is true then.
+- Each receiver has its own thread and bounded queue, so a slow receiver blocks neither jobs nor other receivers. If the
+  queue is full, new messages are dropped and counted.
+- Only a cluster's leader sends. The notification history is kept in memory, so active conditions are sent again after a
+  restart or a change of leader. A duplicate is better than a missed notification.
+- Failed deliveries are counted and logged but not queued again, because the next message reports the current state.
 """
 
 from __future__ import annotations
@@ -34,7 +34,6 @@ from etcd_dr.ports.context import Context, EventSink
 from etcd_dr.ports.operator import Leadership, LeadershipMode, Notifier
 from etcd_dr.wiring import open_notifier
 
-_WATCHED = ("report", "catalogue", "failures", "last_failure", "recovery")
 _QUEUED_AT_MOST = 100
 _LONGEST_WAIT_SECONDS = 60.0
 _SHORTEST_WAIT_SECONDS = 0.05
@@ -43,7 +42,7 @@ _STOP_SECONDS = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Receiver:
-    """Where notifications go, and which. `runbooks` is where the pages of runbooks are; empty: messages have no links."""
+    """A notification destination and its preferences. Messages have no links if `runbook_url` is empty."""
 
     notifier: Notifier
     preferences: Preferences
@@ -51,7 +50,10 @@ class Receiver:
 
 
 class NotificationSender:
-    """`start` and `stop` belong to one thread; `on_change` may be called from any."""
+    """Evaluates cluster states and queues notifications for each receiver.
+
+    Call `start` and `stop` from the same thread. `on_change` is thread-safe.
+    """
 
     def __init__(
         self,
@@ -78,7 +80,7 @@ class NotificationSender:
         }
 
     def start(self) -> None:
-        """Begin to listen and to send. Without receivers nothing is started."""
+        """Subscribe to the status board and start the threads. Do nothing if there are no receivers."""
         if self._outboxes:
             self._board.on_change(self.on_change)
             for outbox in self._outboxes.values():
@@ -86,8 +88,10 @@ class NotificationSender:
             self._loop.start()
 
     def stop(self) -> None:
-        """Send no more. What is under way has two seconds, for all receivers together. Safe to call twice and without a
-        start."""
+        """Stop sending, and wait up to two seconds in total for deliveries in progress.
+
+        It is safe to call this method twice or before `start`.
+        """
         self._loop.ask_to_stop()
         for outbox in self._outboxes.values():
             outbox.ask_to_stop()
@@ -95,65 +99,70 @@ class NotificationSender:
             outbox.stop()
 
     def on_change(self, before: ClusterState, after: ClusterState) -> None:
-        """Look at the board soon, if something changed that conditions are made of. Two changes are one look."""
+        """Schedule an evaluation if the update can affect a condition. Updates in quick succession are coalesced."""
         if _differ(before, after):
             self._loop.wake()
 
     def look(self) -> datetime | None:
-        """Decide what has to be sent now, queue it, and return when to look again; None: when something changes."""
+        """Queue the notifications that are due, and return the time of the next evaluation or None if none is
+        needed.
+        """
         now = self._clock.now()
-        moments = []
+        check_times = []
         for state in self._board.all():
-            is_ours = self._may_notify_of(state.cluster)
+            should_notify = self._may_notify_of(state.cluster)
             conditions = self._conditions_of(state)
             for receiver, outbox in self._outboxes.items():
                 key = (receiver.notifier.name, state.cluster)
-                if not is_ours:
+                if not should_notify:
                     self._ledgers.pop(key, None)
                     continue
-                wanted = [each for each in conditions if receiver.preferences.wants(state.cluster, each)]
-                verdict = decide(self._ledgers.get(key, {}), wanted, now=now, preferences=receiver.preferences)
-                self._ledgers[key] = verdict.ledger
-                if verdict.news:
+                wanted = [condition for condition in conditions if receiver.preferences.wants(state.cluster, condition)]
+                decision = decide(self._ledgers.get(key, {}), wanted, now=now, preferences=receiver.preferences)
+                self._ledgers[key] = decision.ledger
+                if decision.news:
                     items = [
                         Item(change, entry.condition, entry.since, _link(receiver, entry.condition))
-                        for change, entry in verdict.news
+                        for change, entry in decision.news
                     ]
                     outbox.put(Notification(state.cluster, now, tuple(items)))
-                moments.append(verdict.look_again_at)
-        return min((moment for moment in moments if moment is not None), default=None)
+                check_times.append(decision.look_again_at)
+        return min((at for at in check_times if at is not None), default=None)
 
     def _conditions_of(self, state: ClusterState) -> tuple[Finding, ...]:
-        """Return what is wrong with a cluster; worked out once for each change, because catalogues are long."""
-        judged = self._judged.get(state.cluster)
-        if judged is None or _differ(judged[0], state):
-            conditions = conditions_of(
-                state.report,
-                state.catalogue,
-                failures=state.failures,
-                last_failure=state.last_failure,
-                recovery=state.recovery.value,
-                is_catching_up=state.is_catching_up,
-            )
-            judged = self._judged[state.cluster] = (state, conditions)
-        return judged[1]
+        """Return a cluster's conditions. The result is cached because scanning a large catalog is slow."""
+        if state.cluster in self._judged:
+            cached_state, conditions = self._judged[state.cluster]
+            if not _differ(cached_state, state):
+                return conditions
+
+        conditions = conditions_of(
+            state.report,
+            state.catalogue,
+            failures=state.failures,
+            last_failure=state.last_failure,
+            recovery=state.recovery.value,
+            is_catching_up=state.is_catching_up,
+        )
+        self._judged[state.cluster] = (state, conditions)
+        return conditions
 
     def _look(self) -> float | None:
-        again_at = self.look()
+        next_check_at = self.look()
         self._is_failing = False
-        if again_at is None:
+        if next_check_at is None:
             return None
-        seconds = (again_at - self._clock.now()).total_seconds()
+        seconds = (next_check_at - self._clock.now()).total_seconds()
         return max(_SHORTEST_WAIT_SECONDS, min(_LONGEST_WAIT_SECONDS, seconds))
 
     def _failed(self, error: Exception) -> None:
-        if not self._is_failing:  # logged once, and tried again
+        if not self._is_failing:  # log only the first of consecutive failures
             log_failure(self._events, "notifications.failed", error)
         self._is_failing = True
 
 
 class Outbox(Loop):
-    """Messages on their way to one receiver, in order."""
+    """A queue and thread that deliver messages to one receiver in order."""
 
     def __init__(self, notifier: Notifier, *, metrics: OperatorMetrics, events: EventSink, ends_within: float) -> None:
         self._notifier = notifier
@@ -161,13 +170,16 @@ class Outbox(Loop):
         self._metrics = metrics
         metrics.begin(receiver=notifier.name)
         self._waiting: deque[Notification] = deque()
-        failed = partial(log_failure, events, "notifications.failed", receiver=notifier.name)
-        name = f"notify-{notifier.name}"
-        every = _LONGEST_WAIT_SECONDS
-        super().__init__(name, self._send_all, every=every, failed=failed, ends_within=ends_within)
+        super().__init__(
+            f"notify-{notifier.name}",
+            self._send_all,
+            every=_LONGEST_WAIT_SECONDS,
+            failed=partial(log_failure, events, "notifications.failed", receiver=notifier.name),
+            ends_within=ends_within,
+        )
 
     def start(self) -> None:
-        """Begin to send; log a receiver that cannot be reached as it is configured."""
+        """Start the delivery thread, and log an error if the receiver is misconfigured."""
         try:
             self._notifier.check()
         except EtcdDrError as error:
@@ -176,17 +188,17 @@ class Outbox(Loop):
         super().start()
 
     def put(self, notification: Notification) -> None:
-        """Add a message, or drop it where a hundred wait already."""
+        """Queue a message, or drop it if the queue is full."""
         if len(self._waiting) < _QUEUED_AT_MOST:
             self._waiting.append(notification)
             self.wake()
             return
         self._count("dropped")
-        place = {"receiver": self._notifier.name, "cluster": notification.cluster}
-        self._events.emit("notification.dropped", level="error", **place)
+        labels = {"receiver": self._notifier.name, "cluster": notification.cluster}
+        self._events.emit("notification.dropped", level="error", **labels)
 
     def send(self, notification: Notification) -> None:
-        """Deliver one message, and count and log how that went; raises nothing."""
+        """Deliver a message, then count and log the result. Delivery errors are not raised."""
         fields: dict[str, str] = {
             "receiver": self._notifier.name,
             "cluster": notification.cluster,
@@ -197,8 +209,8 @@ class Outbox(Loop):
             self._notifier.deliver(notification)
         except Cancelled:
             return
-        except Exception as error:  # noqa: BLE001 - the next message is sent all the same
-            # The text of an error that is not ours may hold the address, which is a secret.
+        except Exception as error:  # noqa: BLE001 - later messages must still be sent
+            # The message of a third-party exception may contain the receiver's URL, which is a secret.
             fields |= error_fields(error) if isinstance(error, EtcdDrError) else {"error_code": type(error).__name__}
             self._count("failed")
             self._events.emit("notification.failed", level="error", **fields)
@@ -215,8 +227,10 @@ class Outbox(Loop):
 
 
 def may_notify(leadership: Leadership, cluster: str) -> bool:
-    """Return whether this process notifies of a cluster: where it leads; without leases every replica, because twice is
-    better than never."""
+    """Return whether this replica should send notifications for a cluster.
+
+    Normally only the leader sends. If leases are unavailable, every replica sends so that no notification is missed.
+    """
     if leadership.mode is LeadershipMode.SURVIVAL:
         return True
     return any(status.cluster == cluster and status.leads for status in leadership.statuses())
@@ -230,7 +244,7 @@ def make_notification_sender(
     metrics: OperatorMetrics,
     may_notify_of: Callable[[str], bool],
 ) -> NotificationSender:
-    """Return the sender with the receivers that are configured; nothing is started."""
+    """Create a sender for the configured receivers without starting it."""
     receivers = [
         Receiver(
             open_notifier(section, context.cancellation),
@@ -249,8 +263,13 @@ def make_notification_sender(
 
 
 def _differ(before: ClusterState, after: ClusterState) -> bool:
-    """Whether anything changed that conditions are made of."""
-    return any(getattr(before, name) is not getattr(after, name) for name in _WATCHED)
+    return (
+        before.report is not after.report
+        or before.catalogue is not after.catalogue
+        or before.failures != after.failures
+        or before.last_failure is not after.last_failure
+        or before.recovery is not after.recovery
+    )
 
 
 def _link(receiver: Receiver, condition: Finding) -> str:

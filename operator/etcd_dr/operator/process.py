@@ -1,17 +1,17 @@
-"""The operator process: controllers for all clusters, a scheduler that calls them, and what it serves over HTTP.
+"""The operator process, which schedules the jobs of all clusters and serves the HTTP endpoints.
 
-- A pool for each kind of work, so that nothing waits for something of another kind: health rounds, readings of the
-  catalogue (a store may hang), counts of keys (which end in a snapshot when they trip), snapshots on schedule, those of
-  clusters that did not answer lately, nodes (which may hang, too), and slow reading (verification, sweeps). What comes
-  periodically comes at another moment for each cluster.
-- Jobs are coalesced and never run twice at once; a late job still runs, because the store decides whether it is due.
-- Running work is cancelled between chunks: uploads are aborted, nothing half-made stays visible.
-- `/healthz` says whether this process works: its scheduler runs and its rounds come to an end. It does not depend on
-  etcd or the store: restarting the operator mends neither.
-- `/readyz` says whether it protects: configuration loaded, scheduler started, every cluster looked at once, and
-  every store usable (store_check.py).
-- `/storez` reports whether a snapshot can be stored now. It checks the stores, and `helm test` relies on it.
-- No response contains secrets.
+Each kind of job has its own thread pool, so a hanging store, node or cluster does not delay unrelated work. Periodic
+jobs are staggered across clusters. Missed runs are coalesced, and a late job still runs because the store determines
+whether work is due. At shutdown, work is canceled between chunks and uploads are aborted, so no partial result remains
+visible.
+
+The probes never include secrets in their responses:
+
+- `/healthz` reports whether the scheduler is running and no health check is stuck. It does not depend on etcd or the
+  store, because restarting the operator would fix neither.
+- `/readyz` reports whether the scheduler is running, every cluster has been checked once, and every store is usable
+  (operator/store_check.py).
+- `/storez` checks whether a snapshot can be stored now. `helm test` relies on it.
 """
 
 from __future__ import annotations
@@ -68,23 +68,24 @@ if TYPE_CHECKING:
 
 _VERIFY_JITTER = timedelta(minutes=30)
 _SWEEP_EVERY = timedelta(hours=6)
-_NODES_EVERY = timedelta(minutes=5)  # whether they are due to be read; most often they are not
-_UPKEEP_EVERY = timedelta(minutes=1)  # and so between two members
+_NODES_EVERY = timedelta(minutes=5)  # most runs find that no inspection is due
+_UPKEEP_EVERY = timedelta(minutes=1)  # also spaces out the defragmentation of members
 _MOST_ROUND_WORKERS = 16
 _MOST_WORKERS = {"catalogues": 4, "tripwires": 4, "nodes": 2, "reading": 1, "upkeep": 1}
 _STUCK_AFTER_SECONDS = 300.0
 _STORE_CHECK_WORKERS = 8
 _STORE_CHECK_WAIT_SECONDS = 20.0
 _CHECK_UNFINISHED = Failure("store.unreachable", "the store has not responded yet")
-_LOOKS_AT_ONCE = 10  # all but one end at once; were there one only, a look that asks for the next would lose it
+# A running job may schedule its own next run, which a limit of 1 would drop. Redundant instances return immediately.
+_LOOKS_AT_ONCE = 10
 
 OpenPage = Callable[[PageSection, StatusBoard, Leadership, Context], "HttpServer"]
-"""Opens the status page, which this process serves beside its own endpoints."""
+"""A factory for the HTTP server of the status page."""
 
 
 @dataclass(frozen=True, slots=True)
 class HealthAnswer:
-    """A health answer: whether it is good, and one line for each thing that was looked at."""
+    """The response to an HTTP probe: the overall result and one line per check."""
 
     ok: bool
     lines: tuple[str, ...]
@@ -105,8 +106,8 @@ def build_app(
         encode, content_type = choose_encoder(request.headers.get("accept", ""))
         return Response(encode(registry), media_type=content_type)
 
-    def respond(answer: HealthAnswer) -> Response:
-        return PlainTextResponse("\n".join(answer.lines) + "\n", status_code=200 if answer.ok else 503, headers=headers)
+    def respond(result: HealthAnswer) -> Response:
+        return PlainTextResponse("\n".join(result.lines) + "\n", status_code=200 if result.ok else 503, headers=headers)
 
     async def check_stores(_: Request) -> Response:
         # A store can hang. Wait outside Starlette's thread pool, which the liveness probe needs.
@@ -122,19 +123,21 @@ def build_app(
 
 
 def bind(listen: str, *, setting: str = "operator.listen") -> socket.socket:
-    """Return a listening socket for `host:port` (port 0: any free one). Raises ConfigError; the caller closes it.
+    """Return a listening socket for `host:port`. The caller must close it.
 
-    `[::]` is IPv4 as well, and IPv4 alone on a machine without IPv6: so one setting fits every cluster.
+    Port 0 selects any free port. `[::]` listens on both IPv6 and IPv4 and falls back to IPv4 only, so the same setting
+    works in every cluster. Raises ConfigError if the address cannot be bound.
     """
     host, _, port = listen.rpartition(":")
-    host, is_everywhere = host.strip("[]"), host == "[::]"
+    is_wildcard = host == "[::]"
+    host = host.strip("[]")
     try:
-        if is_everywhere and not socket.has_dualstack_ipv6():
-            host = "0.0.0.0"  # noqa: S104 - what was asked for
+        if is_wildcard and not socket.has_dualstack_ipv6():
+            host = "0.0.0.0"  # noqa: S104 - the user configured all interfaces
         return socket.create_server(
             (host, int(port)),
             family=socket.AF_INET6 if ":" in host else socket.AF_INET,
-            dualstack_ipv6=is_everywhere and ":" in host,
+            dualstack_ipv6=is_wildcard and ":" in host,
         )
     except (OSError, ValueError, OverflowError) as error:
         reason = getattr(error, "strerror", None) or str(error)
@@ -149,9 +152,10 @@ def bind(listen: str, *, setting: str = "operator.listen") -> socket.socket:
 
 
 class HttpServer:
-    """Serves an application in a thread of its own, so that a busy job never delays a probe. `path` is where it begins.
+    """Serves an ASGI application in its own thread, so that busy jobs never delay a probe.
 
-    Raises ConfigError where the address, which `setting` has, cannot be listened on.
+    `path` is the application's base path. Raises ConfigError, which refers to the configuration key `setting`, if the
+    address cannot be bound.
     """
 
     def __init__(self, app: Any, listen: str, *, setting: str = "operator.listen", path: str = "") -> None:
@@ -164,7 +168,7 @@ class HttpServer:
             access_log=False,
             lifespan="off",
             timeout_graceful_shutdown=2,
-            proxy_headers=False,  # a peer must not choose the address that it is known by
+            proxy_headers=False,  # clients must not be able to spoof their address
             server_header=False,
         )
         self._server = uvicorn.Server(settings)
@@ -174,7 +178,7 @@ class HttpServer:
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop serving and wait for the thread, at most five seconds. Safe to call twice."""
+        """Stop the server and wait up to five seconds for its thread. This method is idempotent."""
         self._server.should_exit = True
         if self._thread.is_alive():
             self._thread.join(timeout=5)
@@ -184,12 +188,12 @@ class HttpServer:
 def run_operator(
     config: Config, context: Context, *, open_page: OpenPage, introduce: Callable[[OperatorProcess], None]
 ) -> bool:
-    """Run until `context.cancellation` asks to stop. Returns False when work did not end within the grace.
+    """Run the operator until it is canceled, and return whether all work stopped within the grace period.
 
-    `introduce` is called once all addresses are taken, before any work begins and is logged.
-    Raises ConfigError for what cannot ever work: no clusters, unusable recipients, an address that is taken.
+    `on_listening` is called after all ports are bound and before any job starts. Raises ConfigError for permanent
+    problems, such as an empty cluster list, invalid recipients or an address that is in use.
     """
-    steady_allocator()  # before there are threads, whose arenas would stay as they were made
+    steady_allocator()  # must run before any thread creates its malloc arena
     stopped = Event()
     with (
         library_logs_as_events(context.events),
@@ -203,7 +207,10 @@ def run_operator(
 
 
 class OperatorProcess:
-    """All parts of the process; a context that closes the stores. `start` and `stop` belong to one thread."""
+    """Creates and runs all components of the operator.
+
+    Use it as a context manager so that the stores are closed. Call `start` and `stop` from the same thread.
+    """
 
     def __init__(self, config: Config, context: Context, *, open_page: OpenPage) -> None:
         if not config.clusters:
@@ -218,13 +225,13 @@ class OperatorProcess:
         self._was_ready = False
         self._targets = {target.name or "": target for target in resolve_all(config)}
         for target in self._targets.values():
-            # A wrong key, or a program that it lacks, is reported now, not tonight.
+            # Report an invalid key or a missing program at startup instead of at the first snapshot.
             if target.watch is None:
                 make_encoder(target.need_recipients(), target.compression, tools=target.tools)
             if target.etcd is not None and target.etcd.trusts_anyone:
                 context.events.emit("members.unchecked", level="warning", cluster=target.name)
         if own_key := make_signatures(config.trust, context.events).own_key:
-            context.events.emit("signing_key.in_use", key=own_key)  # for trust.signers, wherever snapshots are restored
+            context.events.emit("signing_key.in_use", key=own_key)  # users copy this key to trust.signers
         self.board = StatusBoard(
             first_state(target, now=context.clock.now(), reading_interval=config.operator.catalogue_interval)
             for target in self._targets.values()
@@ -264,7 +271,9 @@ class OperatorProcess:
         self._store_check_pool = futures.ThreadPoolExecutor(_STORE_CHECK_WORKERS, thread_name_prefix="store-check")
         for name, controller in self.controllers.items():
             controller.store_check.on_repaired = partial(self._resume_after_repair, name)
-        self._recordings = [each.recording for each in self.controllers.values() if each.recording is not None]
+        self._recordings = [
+            controller.recording for controller in self.controllers.values() if controller.recording is not None
+        ]
         parts = make_request_parts(
             config,
             context,
@@ -275,7 +284,8 @@ class OperatorProcess:
         )
         self._requests: list[RequestController | RecoveryController] = [RequestController(parts)] if parts else []
         if parts is not None and parts.section.recoveries:
-            from etcd_dr.operator.recoveries import make_recovery_controller  # noqa: PLC0415 - memory that others save
+            # Imported here to save memory, because it loads the kubernetes library and the recovery engine.
+            from etcd_dr.operator.recoveries import make_recovery_controller  # noqa: PLC0415
 
             self._requests.append(make_recovery_controller(parts, self._targets))
 
@@ -283,7 +293,7 @@ class OperatorProcess:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.leadership.stop(is_clean=False)  # where no stop came before: nothing is known of what still runs
+        self.leadership.stop(is_clean=False)  # work may still be running if `stop` was not called
         self._http.stop()
         if self.page is not None:
             self.page.stop()
@@ -291,7 +301,7 @@ class OperatorProcess:
         self._stack.close()
 
     def start(self) -> None:
-        """Start the jobs, each with a first look at once, and the HTTP endpoints."""
+        """Start the scheduler, the background threads and the HTTP servers."""
         for cluster in self._config.clusters:
             self._add_jobs(self.controllers[cluster.name], cluster)
         self._scheduler.start()
@@ -312,25 +322,28 @@ class OperatorProcess:
         )
 
     def stop(self) -> bool:
-        """Let running work end within the grace, and say whether it did. Safe when nothing was started."""
+        """Shut down, and return whether all work stopped within the grace period.
+
+        This is safe to call before `start`.
+        """
         grace = self._config.operator.shutdown_grace.total_seconds()
         cancellation = self._context.cancellation
         self._context.events.emit("operator.stopping", reason=cancellation.reason, grace_seconds=grace)
         for recording in self._recordings:
             recording.ask_to_stop()
-        ended = Event()
-        waiter = Thread(target=self._end_work, args=(ended,), name="stop", daemon=True)
+        finished = Event()
+        waiter = Thread(target=self._end_work, args=(finished,), name="stop", daemon=True)
         waiter.start()
         waiter.join(timeout=grace)
         self._notifications.stop()
         self._http.stop()
-        is_clean = ended.is_set()
-        self.leadership.stop(is_clean=is_clean)  # after the work, so that the next leader finds it done or given up
+        is_clean = finished.is_set()
+        self.leadership.stop(is_clean=is_clean)  # last, so that no work overlaps with the next leader's
         self._context.events.emit("operator.stopped", level="info" if is_clean else "error", is_clean=is_clean)
         return is_clean
 
     def healthz(self) -> HealthAnswer:
-        """Say whether the scheduler lives and no health round hangs."""
+        """Report whether the scheduler is running and no health check is stuck."""
         now = self._context.clock.monotonic()
         stuck = [
             state.cluster
@@ -362,7 +375,10 @@ class OperatorProcess:
     def storez(self) -> HealthAnswer:
         """Check every store, and report whether a snapshot of every cluster can be stored now."""
         try:
-            checks = {name: each.store_check.start(self._store_check_pool) for name, each in self.controllers.items()}
+            checks = {
+                name: controller.store_check.start(self._store_check_pool)
+                for name, controller in self.controllers.items()
+            }
         except RuntimeError:  # the pool is shut down
             return HealthAnswer(ok=False, lines=("the operator is stopping",))
         futures.wait(checks.values(), timeout=_STORE_CHECK_WAIT_SECONDS)
@@ -381,8 +397,11 @@ class OperatorProcess:
                 lines += describe_problem(cluster, failure)
         return HealthAnswer(is_ok, tuple(lines))
 
-    def _end_work(self, ended: Event) -> None:
-        """End what runs; `ended` is set when all of it has. An error on the way leaves the scheduler no less stopped."""
+    def _end_work(self, finished: Event) -> None:
+        """Stop all work and then set `finished`.
+
+        The scheduler is stopped even if a request controller fails to stop.
+        """
         try:
             for requests in self._requests:
                 requests.stop()
@@ -391,48 +410,51 @@ class OperatorProcess:
                 recording.stop()
             self._scheduler.stop()
             self._store_check_pool.shutdown(cancel_futures=True)
-        ended.set()
+        finished.set()
 
     def _add_jobs(self, controller: ClusterController, cluster: ClusterSection) -> None:
         name = cluster.name
         now = SystemClock().now()
 
-        def steadily(job: str, pool: str, every: timedelta, work: Callable[[], object], **more: Any) -> None:
+        def add_periodic(
+            job: str, pool: str, interval: timedelta, work: Callable[[], object], **job_options: Any
+        ) -> None:
             job = f"{name}/{job}"
-            self._add(work, SteadyTrigger(every, name=job), job=job, pool=pool, next_run_time=now, **more)
+            self._add(work, SteadyTrigger(interval, name=job), job=job, pool=pool, next_run_time=now, **job_options)
 
-        steadily("health", "rounds", cluster.health.interval, controller.check_health)
-        steadily("catalogue", "catalogues", self._config.operator.catalogue_interval, controller.refresh)
-        steadily("store-check", "rounds", CHECK_INTERVAL / 2, partial(self._check_store_until_usable, name))
-        steadily("sweep", "reading", _SWEEP_EVERY, controller.sweep)
+        add_periodic("health", "rounds", cluster.health.interval, controller.check_health)
+        add_periodic("catalogue", "catalogues", self._config.operator.catalogue_interval, controller.refresh)
+        add_periodic("store-check", "rounds", CHECK_INTERVAL / 2, partial(self._check_store_until_usable, name))
+        add_periodic("sweep", "reading", _SWEEP_EVERY, controller.sweep)
         if tripwire_terms(self._targets[name]) is not None:
-            steadily("tripwire", "tripwires", cluster.tripwire.interval, controller.watch_keys)
+            add_periodic("tripwire", "tripwires", cluster.tripwire.interval, controller.watch_keys)
         if controller.read_nodes is not None:
-            steadily("nodes", "nodes", _NODES_EVERY, controller.read_nodes)
+            add_periodic("nodes", "nodes", _NODES_EVERY, controller.read_nodes)
         if controller.defragment is not None:
-            steadily("upkeep", "upkeep", _UPKEEP_EVERY, controller.defragment)
-        if cluster.watch is not None:  # a first look at many files takes a while
-            interval = cluster.watch.interval
-            work = controller.watch_files
-            steadily("watch", "watching", interval, work, max_instances=_LOOKS_AT_ONCE)
+            add_periodic("upkeep", "upkeep", _UPKEEP_EVERY, controller.defragment)
+        if cluster.watch is not None:
+            # The first scan can take longer than the interval.
+            add_periodic(
+                "watch", "watching", cluster.watch.interval, controller.watch_files, max_instances=_LOOKS_AT_ONCE
+            )
         elif cluster.schedule is not None:
             slots = CronSlotTrigger(cluster.schedule.of_cluster(name))
-            look = partial(self._look_in_turn, name)
-            self._add(look, slots, job=f"{name}/schedule", pool="snapshots", next_run_time=now)
+            check = partial(self._look_in_turn, name)
+            self._add(check, slots, job=f"{name}/schedule", pool="snapshots", next_run_time=now)
         if cluster.verify is not None and (cluster.watch is None or "verify" in cluster.model_fields_set):
             schedule = CronSchedule(cluster.verify.cron, cluster.verify.time_zone, name, jitter=_VERIFY_JITTER)
             self._add(controller.reverify, CronSlotTrigger(schedule), job=f"{name}/verification", pool="reading")
         if (drills := drill_schedule(self._targets[name], cluster=name)) is not None:
             self._add(controller.drill, CronSlotTrigger(drills), job=f"{name}/drill", pool="reading", next_run_time=now)
 
-    def _add(self, work: Any, trigger: Any, *, job: str, pool: str, **more: Any) -> None:
+    def _add(self, work: Any, trigger: Any, *, job: str, pool: str, **job_options: Any) -> None:
         def unless_stopping() -> None:
-            # A pool that is shut down still does what waits in its queue.
+            # A thread pool still runs its queued jobs after shutdown.
             if not self._context.cancellation.is_cancelled:
                 work()
 
         self._scheduler.add_job(
-            unless_stopping, trigger, id=job, name=job, executor=pool, replace_existing=True, **more
+            unless_stopping, trigger, id=job, name=job, executor=pool, replace_existing=True, **job_options
         )
 
     def _check_store_until_usable(self, cluster: str) -> None:
@@ -451,7 +473,7 @@ class OperatorProcess:
         self._add(work, DateTrigger(timezone=UTC), job=job, pool="catalogues", max_instances=_LOOKS_AT_ONCE)
 
     def _look_now(self, cluster: str) -> None:
-        """Look at what may be due: this process has come to lead the cluster, or no replica can tell which one does."""
+        """Check immediately whether a snapshot or drill is due, for example after this replica becomes the leader."""
         self._look_again(cluster, self._context.clock.now())
         if drill_schedule(self._targets[cluster], cluster=cluster) is not None:
             work = self.controllers[cluster].drill
@@ -461,12 +483,14 @@ class OperatorProcess:
     def _look_again(self, cluster: str, at: datetime) -> None:
         if not self._context.cancellation.is_cancelled:
             work = partial(self._look_in_turn, cluster)
-            # The scheduler goes by the machine's clock, which may be wrong for seconds.
+            # Convert the time to the system clock that the scheduler uses, which can be off by several seconds.
             trigger = DateTrigger(SystemClock().now() + (at - self._context.clock.now()), timezone=UTC)
             self._add(work, trigger, job=f"{cluster}/again", pool="snapshots", max_instances=_LOOKS_AT_ONCE)
 
     def _look_in_turn(self, cluster: str) -> None:
-        """Look at the schedule; where no member has answered, in a pool of its own: it will wait, and others need not."""
+        """Check the snapshot schedule, using a separate pool for unreachable clusters so that they do not delay
+        others.
+        """
         report = self.board.of(cluster).report
         if report is None or not report.is_silent:
             self._look(cluster)
@@ -475,9 +499,9 @@ class OperatorProcess:
         self._add(work, DateTrigger(timezone=UTC), job=f"{cluster}/silent", pool="silent", max_instances=_LOOKS_AT_ONCE)
 
     def _look(self, cluster: str) -> None:
-        again_at = self.controllers[cluster].look_at_schedule()
-        if again_at is not None:
-            self._look_again(cluster, again_at)
+        next_check_at = self.controllers[cluster].look_at_schedule()
+        if next_check_at is not None:
+            self._look_again(cluster, next_check_at)
 
 
 def _has_local_fault(state: ClusterState) -> bool:
@@ -492,19 +516,17 @@ def _describe_check(state: ClusterState) -> str:
 
 
 def _make_scheduler(config: Config, context: Context) -> JobScheduler:
-    count = len(config.clusters)
+    cluster_count = len(config.clusters)
+    pool_sizes = dict.fromkeys(("snapshots", "silent", "watching"), config.operator.snapshot_workers)
+    for pool, max_workers in _MOST_WORKERS.items():
+        pool_sizes[pool] = min(max_workers, cluster_count)
+    pool_sizes["rounds"] = min(_MOST_ROUND_WORKERS, 2 * cluster_count)
+
     return JobScheduler(
         clock=SystemClock(),
         events=context.events,
         timezone=UTC,
-        executors={
-            **{
-                pool: ThreadPoolExecutor(config.operator.snapshot_workers)
-                for pool in ("snapshots", "silent", "watching")
-            },
-            **{pool: ThreadPoolExecutor(min(most, count)) for pool, most in _MOST_WORKERS.items()},
-            "rounds": ThreadPoolExecutor(min(_MOST_ROUND_WORKERS, 2 * count)),
-        },
-        # A late job still runs (misfire_grace_time None): the default of one second drops backups on a busy machine.
+        executors={pool: ThreadPoolExecutor(size) for pool, size in pool_sizes.items()},
+        # Always run late jobs. The default misfire_grace_time of one second would drop backups on a busy machine.
         job_defaults={"coalesce": True, "max_instances": 1, "misfire_grace_time": None},
     )

@@ -1,12 +1,13 @@
-"""EtcdRecovery resources: assessed and planned here, and carried out after a person's word (domain/operator/recovery_requests.py).
+"""The controller for EtcdRecovery resources. Its rules are in domain/operator/recovery_requests.py.
 
-- Session, planner, journal and executor are those of `etcd-dr recover`, which can take over at any point.
-- One thread for each cluster, in its leader, does one thing at a time. What it does is claimed first, with a status that
-  is written only over what was seen: an outdated read begins nothing.
-- A plan that awaits approval lies in the state directory, and is no recovery yet. Only a plan from there, or from the journal,
-  with the digest that was approved is carried out. Where it is gone, old or stale, a new one is made, for a new approval.
-- The lock in the store names the resource and not the process, so the next pod goes on. It is never taken from anybody else.
-- A status that cannot be written stays `Running`, and the next round finds in the journal what became of it.
+- The controller shares its planner, journal and executor with `etcd-dr recover`, so the CLI can take over at any point.
+- The leader runs one thread per cluster. It claims each action with a conditional status update, so a stale read never
+  starts any work.
+- A plan that awaits approval is kept in the state directory. The controller runs only a plan from that directory or the
+  journal whose digest was approved. A missing, expired or stale plan is replaced and needs a new approval.
+- The recovery lock in the store belongs to the resource, not the process, so a replacement pod can resume. The
+  controller never takes over another owner's lock.
+- If a status update fails, the phase stays `Running`, and the next reconciliation reads the outcome from the journal.
 """
 
 from __future__ import annotations
@@ -89,7 +90,10 @@ OpenSession = Callable[[Context], AbstractContextManager[Session]]
 
 
 class RecoveryController:
-    """Threads between `start` and `stop`; `look` is one round, for callers without threads. `sessions` are of the clusters in pods."""
+    """Reconciles EtcdRecovery resources in background threads.
+
+    `sessions` contains a session factory for each cluster that runs in pods.
+    """
 
     def __init__(self, parts: RequestParts, sessions: Mapping[str, OpenSession]) -> None:
         self._parts = parts
@@ -104,20 +108,24 @@ class RecoveryController:
             parts.metrics.begin(cluster=cluster, kind=RequestKind.RECOVERY.value)
 
     def start(self) -> None:
-        for each in (self.watch, *self._loops):
-            each.start()
+        for loop in (self.watch, *self._loops):
+            loop.start()
 
     def stop(self) -> None:
-        """End the threads, and wait for them: a recovery is cancelled with the process."""
-        for each in (self.watch, *self._loops):
-            each.ask_to_stop()
-        for each in (self.watch, *self._loops):
-            each.stop()
+        """Stop the threads and wait for them. A running recovery is interrupted by the process's cancellation."""
+        for loop in (self.watch, *self._loops):
+            loop.ask_to_stop()
+        for loop in (self.watch, *self._loops):
+            loop.stop()
 
     def look(self, cluster: str) -> None:
-        """Do the next thing for each request of a cluster in pods; without a name, refuse all others. Raises KubernetesError."""
-        for request in sorted(self.watch.known(), key=lambda each: each.created_at):
-            with suppress(ResourceConflict, ResourceMissing):  # it was written since: the watch brings it
+        """Perform the next action for each request of a cluster.
+
+        If `cluster` is empty, reject the requests for unsupported clusters instead. Raises KubernetesError if an API
+        call fails.
+        """
+        for request in sorted(self.watch.known(), key=lambda request: request.created_at):
+            with suppress(ResourceConflict, ResourceMissing):  # the watch will deliver the newer state
                 if not cluster and request.cluster not in self._sessions and request.phase is None:
                     self._refuse(request)
                 elif cluster and request.cluster == cluster and request.phase is not RequestPhase.REFUSED:
@@ -125,26 +133,26 @@ class RecoveryController:
 
     def _refuse(self, request: Request) -> None:
         now = self._parts.context.clock.now()
-        known = self._parts.controllers
+        controllers = self._parts.controllers
         status = not_in_pods(request.cluster, at=now)
-        if request.cluster not in known:
-            told = f"unknown cluster; this operator manages: {', '.join(sorted(known))}"
-            status = refused(reason="UnknownCluster", message=told, at=now)
+        if request.cluster not in controllers:
+            message = f"unknown cluster; this operator manages: {', '.join(sorted(controllers))}"
+            status = refused(reason="UnknownCluster", message=message, at=now)
         _Answering(self._parts, request).claim(status)
 
-    def _move(self, request: Request, move: Move) -> None:
-        if move is Move.WAIT:
+    def _move(self, request: Request, action: Move) -> None:
+        if action is Move.WAIT:
             return
         with self._parts.leadership.work(request.cluster) as term:
             if term is None or term.cancellation.is_cancelled:
                 return
             switch = CancellationSwitch()
-            if move in (Move.RUN, Move.CONTINUE) and not spec_of(request).abort:
+            if action in (Move.RUN, Move.CONTINUE) and not spec_of(request).abort:
                 self._running[request.uid] = switch
             try:
                 with term.cancellation.on_cancel(lambda: switch.cancel(term.cancellation.reason)), suppress(Cancelled):
                     open_session = partial(self._sessions[request.cluster], self._parts.context.stopped_by(switch))
-                    _Turn(self._parts, request, open_session).make(move)
+                    _Turn(self._parts, request, open_session).make(action)
             finally:
                 self._running.pop(request.uid, None)
 
@@ -161,7 +169,10 @@ class RecoveryController:
 
 
 class _Answering:
-    """Writes the status and the events of one request, from any thread. `request` is as it was last read or written."""
+    """Writes the status and events of one request, and keeps its latest version in `request`.
+
+    The writer may be used from multiple threads.
+    """
 
     def __init__(self, parts: RequestParts, request: Request) -> None:
         self.request = request
@@ -171,28 +182,34 @@ class _Answering:
         self.lock = RLock()
 
     def claim(self, status: RequestStatus) -> None:
-        """Write over exactly what was seen. Raises ResourceConflict where that is outdated, and KubernetesError."""
-        before = self.request.phase
+        """Write the status only if the resource is unchanged since it was read.
+
+        Raises ResourceConflict if the resource has changed, and KubernetesError for other failures.
+        """
+        previous_phase = self.request.phase
         self.request = self._api.update_status(self.request, status)
-        if status.phase is not before:
+        if status.phase is not previous_phase:
             self._announce(status)
 
     def write(self, status_for: Callable[[Request], RequestStatus]) -> None:
-        """Write over our own last status, whatever a person has said since; `status_for` gets the request as it is by now."""
+        """Write the status, retrying on conflicts as long as no other process has claimed the request.
+
+        `build_status` receives the latest version of the request on each attempt.
+        """
         with self.lock:
             for _ in range(_WRITE_TRIES):
                 with suppress(ResourceConflict):
                     return self.claim(status_for(self.request))
-                now = self._api.get(self.request)
-                if (now.uid, now.claimed_by) != (self.request.uid, self.request.claimed_by):
+                current = self._api.get(self.request)
+                if (current.uid, current.claimed_by) != (self.request.uid, self.request.claimed_by):
                     break
-                self.request = now
+                self.request = current
             raise ResourceConflict(
                 "cannot update the status: another client modified the resource", subject=self.request.name
             )
 
     def event(self, reason: str, message: str, *, is_bad: bool = False) -> None:
-        """Create a Kubernetes event; that it cannot be created is no failure of the request."""
+        """Create a Kubernetes event. A failure is logged and does not affect the request."""
         try:
             self._api.create_event(
                 self.request, severity="Warning" if is_bad else "Normal", reason=reason, message=message
@@ -204,10 +221,13 @@ class _Answering:
         failure = status.failure
         phase = status.phase
         next_step = status.recovery.next_step if status.recovery else ""
-        plan = next((each.message for each in status.conditions if each.name == "Planned" and each.holds), "")
-        told = hint(failure.message if failure else plan, next_step)
+        plan = next(
+            (condition.message for condition in status.conditions if condition.name == "Planned" and condition.holds),
+            "",
+        )
+        message = hint(failure.message if failure else plan, next_step)
         self.event(
-            phase.value, told or _WITHOUT_PLAN.get(phase, "the recovery was not started"), is_bad=failure is not None
+            phase.value, message or _WITHOUT_PLAN.get(phase, "the recovery was not started"), is_bad=failure is not None
         )
         self._parts.context.events.emit(
             "request.answered",
@@ -223,15 +243,21 @@ class _Answering:
 
 
 class _CutOff(Exception):
-    """The process stops during the last look. Unlike Cancelled, this does not end the recovery: it stays approved."""
+    """The process was stopped during the final check before a recovery.
+
+    Unlike `Cancelled`, this exception does not close the recovery, so the approval remains valid.
+    """
 
 
 class _Outdated(Exception):
-    """The approved plan is not begun, and another one is made."""
+    """The approved plan can no longer be started and must be replaced."""
 
 
 class _Turn(_Answering):
-    """One move about one request. `make` raises Cancelled, and KubernetesError where the status cannot be written."""
+    """Performs one action for an EtcdRecovery.
+
+    `perform` raises Cancelled if it is interrupted, and KubernetesError if the status cannot be written.
+    """
 
     def __init__(
         self, parts: RequestParts, request: Request, open_session: Callable[[], AbstractContextManager[Session]]
@@ -251,8 +277,8 @@ class _Turn(_Answering):
             status = awaiting_approval(self.request, self._answer, is_new=False)
             self.claim(status)
             if self._spec.approved:
-                why = next(each for each in status.conditions if each.name == "Approved")
-                self.event(why.reason, why.message, is_bad=True)
+                approval = next(condition for condition in status.conditions if condition.name == "Approved")
+                self.event(approval.reason, approval.message, is_bad=True)
         elif move is Move.RELEASE:
             self._release()
         elif move is Move.CLOSE:
@@ -261,8 +287,8 @@ class _Turn(_Answering):
             self._run(has_word=move is Move.RUN)
 
     def _closed(self) -> RequestStatus:
-        answer = self._answer.replace(plan=None, steps=(), progress="", next_step="")
-        return replace(recovery_status(RequestPhase.ABORTED, answer), finished_at=self._clock.now())
+        details = self._answer.replace(plan=None, steps=(), progress="", next_step="")
+        return replace(recovery_status(RequestPhase.ABORTED, details), finished_at=self._clock.now())
 
     def _assess(self) -> None:
         if malformed := self.request.malformed:
@@ -283,14 +309,17 @@ class _Turn(_Answering):
                 plan = self._plan(replace(session, by=self._by))
         except Cancelled:
             raise
-        except Exception as error:  # noqa: BLE001 - whatever it is, its author wants to read it
+        except Exception as error:  # noqa: BLE001 - every error is reported in the status
             failure = Failure.of(as_ours(error))
-            self.write(lambda now: blocked(now, self._answer, failure))
+            self.write(lambda current: blocked(current, self._answer, failure))
         else:
-            self.write(lambda now: awaiting_approval(now, self._answer.replace(**planned(plan)), is_new=True))
+            self.write(lambda current: awaiting_approval(current, self._answer.replace(**planned(plan)), is_new=True))
 
     def _plan(self, session: Session) -> Plan:
-        """Hold where that was said, look, and keep the plan. The answer gets what is known on the way."""
+        """Assess the cluster and save a plan for approval, after blocking pod scheduling if `spec.hold` is set.
+
+        The status details are updated after each step, so they are available even if planning fails.
+        """
         choice = parse_plan_choice(PlanChoice(**self._spec.choice))
         need_checked_members(session.target)
         _need_no_recovery(session)
@@ -301,18 +330,18 @@ class _Turn(_Answering):
             self.event(
                 "Held", "new pods of the StatefulSet are blocked by a scheduling gate; running pods are not affected"
             )
-        look = session.look(choice)
-        session.context.raise_if_cancelled()  # what was cut off has seen too little
-        self._answer = self._answer.replace(**assessed(self.request, look.assessment, look.candidates))
+        overview = session.look(choice)
+        session.context.raise_if_cancelled()  # an interrupted assessment is incomplete
+        self._answer = self._answer.replace(**assessed(self.request, overview.assessment, overview.candidates))
         try:
-            plan = session.plan(look, choice.options)
+            plan = session.plan(overview, choice.options)
         except NothingPossible as error:
             error.next_step = (
                 "See status.options for the list of recovery methods. Each entry shows how to select the method or "
                 "why it is unavailable."
             )
             raise
-        _need_key(plan, look)
+        _need_key(plan, overview)
         _proposals(session).create(plan)
         return plan
 
@@ -321,34 +350,36 @@ class _Turn(_Answering):
         try:
             with self._open_session() as session:
                 _need_no_recovery(session)
-                stays = end_hold(session.control_plane)
+                warnings = end_hold(session.control_plane)
         except RecoveryLocked:
-            stays = ["the StatefulSet's pods cannot be scheduled until the current recovery finishes"]
-        is_over = request.phase is not None and request.phase.is_final
-        phase = request.phase if is_over and request.phase else RequestPhase.PENDING
-        answer = self._answer.replace(held=False) if is_over else RecoveryAnswer()
-        status = replace(recovery_status(phase, answer), started_at=request.started_at, finished_at=request.finished_at)
+            warnings = ["the StatefulSet's pods cannot be scheduled until the current recovery finishes"]
+        is_final = request.phase is not None and request.phase.is_final
+        phase = request.phase if is_final and request.phase else RequestPhase.PENDING
+        details = self._answer.replace(held=False) if is_final else RecoveryAnswer()
+        status = replace(
+            recovery_status(phase, details), started_at=request.started_at, finished_at=request.finished_at
+        )
         self.write(lambda _: status)
-        told = stays[0] if stays else "the scheduling gate was removed from the StatefulSet's pod template"
-        self.event("StaysHeld" if stays else "Released", told, is_bad=bool(stays))
+        message = warnings[0] if warnings else "the scheduling gate was removed from the StatefulSet's pod template"
+        self.event("StaysHeld" if warnings else "Released", message, is_bad=bool(warnings))
 
     def _run(self, *, has_word: bool) -> None:
-        shown = self._answer.plan
-        if shown is None:
+        plan_status = self._answer.plan
+        if plan_status is None:
             self._plan_anew("the status does not contain a plan")
             return
-        said = {"approved": shown.digest, "retry": self._spec.retry, "abort": self._spec.abort}
-        self._answer = self._answer.having_seen(**said).replace(next_step="")
+        spec_fields = {"approved": plan_status.digest, "retry": self._spec.retry, "abort": self._spec.abort}
+        self._answer = self._answer.having_seen(**spec_fields).replace(next_step="")
         self.claim(self._running())
         try:
             with self._open_session() as session:
-                outcome = self._carry_out(session, shown.recovery_id, shown.digest, has_word=has_word)
+                outcome = self._carry_out(session, plan_status.recovery_id, plan_status.digest, has_word=has_word)
         except (Cancelled, _CutOff):
-            return  # it stays `Running`: whoever leads next goes on, or aborts
-        except _Outdated as why:
-            self._plan_anew(str(why))
+            return  # the phase stays `Running`, so the next leader resumes or aborts
+        except _Outdated as outdated:
+            self._plan_anew(str(outdated))
             return
-        except Exception as error:  # noqa: BLE001 - as above
+        except Exception as error:  # noqa: BLE001 - every error is reported in the status
             self._fail(Failure.of(as_ours(error)))
             return
         if outcome is not None and outcome.report.begun_at is not None:
@@ -359,19 +390,23 @@ class _Turn(_Answering):
             self._plan_anew("the recovery ended before its first step ran")
 
     def _carry_out(self, session: Session, recovery_id: str, digest: str, *, has_word: bool) -> RecoveryOutcome | None:
-        """Begin, resume or abort, as the journal and the spec have it; None: aborted before it was begun."""
+        """Start, resume or abort the recovery according to the journal and the spec.
+
+        Return None if the recovery was aborted before it started.
+        """
         ports = session.ports()
-        begun = ports.journal.plan(recovery_id)
-        plan = begun or _proposals(session).plan(recovery_id)
-        self._entries = list(ports.journal.entries(recovery_id)) if begun else []
-        why = "" if self._entries else why_outdated(self.request, plan, now=self._clock.now())
-        if not self._entries and (why or self._spec.abort):
+        journal_plan = ports.journal.plan(recovery_id)
+        plan = journal_plan or _proposals(session).plan(recovery_id)
+        self._entries = list(ports.journal.entries(recovery_id)) if journal_plan else []
+        reason = "" if self._entries else why_outdated(self.request, plan, now=self._clock.now())
+        if not self._entries and (reason or self._spec.abort):
             release_unused_lock(recovery_id, ports)
-            if begun is not None:  # it was cut off, or kept back by an owner of the set, before its first entry
+            # The journal has a plan but no entries if the run was interrupted or blocked by the StatefulSet's owner.
+            if journal_plan is not None:
                 abort_recovery(recovery_id, ports, by=self._by)
             if self._spec.abort:
                 return None
-            raise _Outdated(why)
+            raise _Outdated(reason)
         if plan is None or str(plan.digest) != digest:
             raise JournalDamaged(
                 f"the plan in the journal does not match the approved digest {digest}",
@@ -381,8 +416,8 @@ class _Turn(_Answering):
         state = JournalProgress.of(self._entries).state
         on_entry = partial(self._show, plan)
         if not has_word and (entry := needs_word(self._entries)) is not None:
-            kind = StepFailed if entry.kind is EntryKind.FAILED else HandsNeeded
-            raise kind(f"step {entry.step}: {entry.detail}", subject=f"recovery {recovery_id}")
+            error_class = StepFailed if entry.kind is EntryKind.FAILED else HandsNeeded
+            raise error_class(f"step {entry.step}: {entry.detail}", subject=f"recovery {recovery_id}")
         if state is RecoveryState.ABORTING or (self._spec.abort and not state.is_over):
             return abort_recovery(recovery_id, ports, by=self._by, on_entry=on_entry)
 
@@ -393,7 +428,7 @@ class _Turn(_Answering):
                 return facts
             raise _CutOff
 
-        if begun is None:
+        if journal_plan is None:
             return run_plan(plan, ports, by=self._by, facts_now=facts_now, on_entry=on_entry)
         return resume_recovery(recovery_id, ports, by=self._by, facts_now=facts_now, on_entry=on_entry)
 
@@ -403,38 +438,44 @@ class _Turn(_Answering):
         return replace(status, claimed_by=self._parts.holder, started_at=started_at or self._clock.now())
 
     def _show(self, plan: Plan, entry: JournalEntry) -> None:
-        """Show one entry of the journal; a recovery waits for no API, and goes on when its resource is deleted."""
+        """Publish a journal entry in the status.
+
+        API errors are ignored, so the recovery continues even if the API is down or the resource is deleted.
+        """
         with self.lock, suppress(KubernetesError):
             self._entries.append(entry)
             self._answer = self._answer.replace(**progressed(plan, self._entries))
             self.write(lambda _: self._running())
             if entry.kind in _STEP_EVENTS:
-                told = f"{entry.step}: {entry.detail or plan.step(entry.step).title}"
-                self.event(_STEP_EVENTS[entry.kind], told, is_bad=entry.kind is EntryKind.FAILED)
+                message = f"{entry.step}: {entry.detail or plan.step(entry.step).title}"
+                self.event(_STEP_EVENTS[entry.kind], message, is_bad=entry.kind is EntryKind.FAILED)
 
     def _fail(self, failure: Failure) -> None:
         progress = JournalProgress.of(self._entries)
         if progress.begun_at is not None or not progress.state.is_over:
-            self.write(lambda now: stopped(now, self._answer, failure))
+            self.write(lambda current: stopped(current, self._answer, failure))
         elif failure.code == PlanStale.code:
             self._plan_anew(failure.message)
-        else:  # the last look has failed, and with that the plan is used up
-            self.write(lambda now: blocked(now, self._answer, failure))
+        else:  # the final check before the first step failed, so the plan cannot be reused
+            self.write(lambda current: blocked(current, self._answer, failure))
 
     def _end(self, outcome: RecoveryOutcome) -> None:
         is_finished = outcome.state is RecoveryState.FINISHED
         report = reported(outcome.report, outcome.warnings, is_finished=is_finished)
-        answer = self._answer.replace(report=report, held=self._answer.held and not is_finished)
-        status = recovery_status(RequestPhase.COMPLETED if is_finished else RequestPhase.ABORTED, answer)
-        self.write(lambda now: replace(status, started_at=now.started_at, finished_at=self._clock.now()))
+        details = self._answer.replace(report=report, held=self._answer.held and not is_finished)
+        status = recovery_status(RequestPhase.COMPLETED if is_finished else RequestPhase.ABORTED, details)
+        self.write(lambda current: replace(status, started_at=current.started_at, finished_at=self._clock.now()))
 
-    def _plan_anew(self, why: str) -> None:
+    def _plan_anew(self, reason: str) -> None:
         self.write(lambda _: recovery_status(RequestPhase.PENDING, RecoveryAnswer(held=self._answer.held)))
-        self.event("PlanStale", f"{why}. Nothing was changed. The new plan requires a new approval.", is_bad=True)
+        self.event("PlanStale", f"{reason}. Nothing was changed. The new plan requires a new approval.", is_bad=True)
 
 
 def _proposals(session: Session) -> DirectoryJournal:
-    """Return where plans wait for their approval: beside the journals, in which each would be a recovery to resume."""
+    """Return the storage for plans that await approval.
+
+    It is separate from the recovery journals, in which any plan would be treated as a recovery to resume.
+    """
     return DirectoryJournal(recoveries_dir(session.state_dir, session.layout.cluster).with_name("proposals"))
 
 
@@ -449,10 +490,10 @@ def _need_no_recovery(session: Session) -> None:
         )
 
 
-def _need_key(plan: Plan, look: Look) -> None:
-    if plan.way is Way.RESTORE and look.key_error is not None:
+def _need_key(plan: Plan, overview: Look) -> None:
+    if plan.way is Way.RESTORE and overview.key_error is not None:
         raise IdentityMissing(
-            f"the operator has no private key that can decrypt snapshot {plan.chosen.target}: {look.key_error}",
+            f"the operator has no private key that can decrypt snapshot {plan.chosen.target}: {overview.key_error}",
             next_step=hint(
                 "Set the Helm value recovery.identitySecretName to a Secret that contains the key. Alternatively, "
                 "run the recovery on a machine that has the key:",
@@ -465,14 +506,17 @@ def _need_key(plan: Plan, look: Look) -> None:
 def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: Context) -> Iterator[Session]:
     with closing(open_statefulset(pods)) as statefulset:
         need_recovery_rights(statefulset)
-    with ExitStack() as opened:
-        store = opened.enter_context(closing(open_target_store(target, context)))
-        plane = opened.enter_context(closing(open_control_plane(target, context)))
+    with ExitStack() as stack:
+        store = stack.enter_context(closing(open_target_store(target, context)))
+        plane = stack.enter_context(closing(open_control_plane(target, context)))
         yield Session(target, store, layout_of(target.need_store(), target.name or ""), plane, context, state_dir)
 
 
 def make_recovery_controller(parts: RequestParts, targets: Mapping[str, Target]) -> RecoveryController:
-    """Return the controller for those clusters that run in pods. Raises ConfigError; no call is made yet."""
+    """Create the controller for the clusters that run in pods, without calling the Kubernetes API.
+
+    Raises ConfigError if such a cluster has no state directory.
+    """
     sessions: dict[str, OpenSession] = {}
     for name, target in targets.items():
         plane = target.control_plane

@@ -1,17 +1,15 @@
-"""Requests of the Kubernetes API: decided on by one thread, carried out by a few, answered once; and the newest
-snapshots of the store, mirrored there as records.
+"""The controller for EtcdSnapshot and EtcdDrill resources.
 
-- A list shows all that was written before it. An API that does not answer is reported once, and asked ever more rarely.
-- The deciding thread is woken by changes and looks again every few seconds, because time passes (a finished request is
-  deleted after its ttl), leadership moves, and answers wait for an API that was gone.
-- Only the leader of a cluster acts on its requests and shows its records. A request for a cluster that this operator does not
-  protect is refused by any replica.
-- A request is claimed with a status that names this process, and only if it was not written since it was seen: so
-  outdated reads begin nothing again, and a process that claims second leaves it. It is held from when it is handed
-  over until its answer is written.
-- The answer is written over our own claim only. An API that vanishes meanwhile takes nothing back: the answer waits.
-  A process that ends leaves a claim behind, which another one settles from what is in the store.
-- Nothing in here is needed to protect a cluster: a failure is logged, and tried again at the next look.
+One thread reconciles the resources, and a worker pool runs the requests. Reconciliation follows every change. It also
+runs every few seconds to handle expired TTLs, leadership changes and results that could not be written.
+
+- Only a cluster's leader runs its requests and mirrors its snapshots. Any replica rejects requests for unknown
+  clusters.
+- A process claims a request with a conditional status update, so neither a stale read nor a second process can start it
+  again.
+- A result is written only while this process still has the claim, and is kept in memory during an API outage. If the
+  process exits, another process determines the outcome from the store.
+- Scheduled backups do not depend on this module. Failures are logged and retried.
 """
 
 from __future__ import annotations
@@ -73,13 +71,15 @@ _SHORTEST_WATCH_SECONDS = 1.0
 _STOP_SECONDS = 2.0
 _REPORT_TRIES = 3
 _KINDS = (RequestKind.SNAPSHOT, RequestKind.DRILL)
-"""Recoveries have a controller of their own, in recoveries.py."""
+"""EtcdRecovery resources are handled by operator/recoveries.py."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestParts:
-    """What requests are watched and carried out with. `holder` is this process and no other, ever; `workers` is how
-    many may run at once."""
+    """The dependencies of the custom resource controllers.
+
+    `holder` is the unique name of this process. `workers` is the maximum number of concurrent requests.
+    """
 
     section: KubernetesSection
     api: RequestApi
@@ -93,12 +93,16 @@ class RequestParts:
 
 
 class RequestWatch(Loop):
-    """Follows one kind between `start` and `stop`. `on_change` is called after each change of what is known; it is quick."""
+    """Keeps a cache of one kind of custom resource up to date by listing and watching.
+
+    Each list reflects all earlier writes. API failures are retried with backoff. `on_change` is called after every
+    cache update and must not block.
+    """
 
     def __init__(self, kind: RequestKind, parts: RequestParts, *, on_change: Callable[[], None]) -> None:
         self.kind = kind
         self.lists = 0
-        """How often all was listed; 0: nothing is known yet."""
+        """The number of completed list calls. The cache is not valid while this is 0."""
         self._parts = parts
         self._api = parts.api
         self._on_change = on_change
@@ -108,14 +112,14 @@ class RequestWatch(Loop):
         self._known: dict[str, Request] = {}
         self._open: RequestChanges | None = None
         self._is_reported = False
-        # It has nothing to lose, and work is waited for elsewhere.
+        # A short stop timeout is safe because this thread only reads.
         super().__init__(f"watch-{kind.value}", self._follow, every=0, failed=self._report, ends_within=_STOP_SECONDS)
         parts.metrics.set("requests_followed", 0, kind=kind.value)
 
     def ask_to_stop(self) -> None:
-        """Let it end, also in the middle of a watch.
+        """Signal the thread to stop, and interrupt the current watch.
 
-        An API that takes a request and does not even begin to answer is the one thing that goes on.
+        A call that is still waiting for the start of its response cannot be interrupted.
         """
         super().ask_to_stop()
         with self._lock:
@@ -124,27 +128,27 @@ class RequestWatch(Loop):
             watch.stop()
 
     def known(self) -> tuple[Request, ...]:
-        """Return all requests and records of the kind, as they were seen last."""
+        """Return the cached resources."""
         with self._lock:
             return tuple(self._known.values())
 
     def list_and_watch(self) -> None:
-        """List, and watch until it is time to list again. Raises KubernetesError."""
-        found = self._api.list(self.kind)
+        """List the resources, then watch them until the next resync. Raises KubernetesError on failure."""
+        listing = self._api.list(self.kind)
         with self._lock:
-            self._known = {each.uid: each for each in found.requests}
+            self._known = {request.uid: request for request in listing.requests}
             self.lists += 1
         self._parts.metrics.set("requests_followed", 1, kind=self.kind.value)
         if self._is_reported:
             self._events.emit("requests.heard_again", kind=self.kind.value)
         self._is_reported = False
         self._on_change()
-        until = self._clock.monotonic() + self._parts.section.resync.total_seconds()
-        version = found.version
-        while not self.is_stopping and (began := self._clock.monotonic()) < until:
-            version = self._watch(version, max(1, min(_WATCH_SECONDS, round(until - began))))
-            # A proxy that ends every watch at once must not make us ask without pause.
-            self.pause(max(0.0, _SHORTEST_WATCH_SECONDS - (self._clock.monotonic() - began)))
+        resync_at = self._clock.monotonic() + self._parts.section.resync.total_seconds()
+        version = listing.version
+        while not self.is_stopping and (started_at := self._clock.monotonic()) < resync_at:
+            version = self._watch(version, max(1, min(_WATCH_SECONDS, round(resync_at - started_at))))
+            # Avoid a busy loop if a proxy closes every watch immediately.
+            self.pause(max(0.0, _SHORTEST_WATCH_SECONDS - (self._clock.monotonic() - started_at)))
 
     def _follow(self) -> float | None:
         try:
@@ -158,7 +162,7 @@ class RequestWatch(Loop):
             with self._lock:
                 self._open = watch
             try:
-                if self.is_stopping:  # it was asked to before there was anything to stop
+                if self.is_stopping:  # the stop was requested before the watch was registered
                     return version
                 for change in watch.changes:
                     version = change.version
@@ -178,17 +182,20 @@ class RequestWatch(Loop):
         self._on_change()
 
     def _report(self, error: Exception) -> None:
-        """Tell once that requests are not seen; all of them are listed once they can be."""
-        ours = as_ours(error)
+        """Count a failed list or watch, and log it once per outage."""
+        wrapped = as_ours(error)
         self._parts.metrics.set("requests_followed", 0, kind=self.kind.value)
-        self._parts.metrics.add("kubernetes_call_failures", code=ours.code)
+        self._parts.metrics.add("kubernetes_call_failures", code=wrapped.code)
         if not self._is_reported:
-            self._events.emit("requests.unheard", level="warning", kind=self.kind.value, **error_fields(ours))
+            self._events.emit("requests.unheard", level="warning", kind=self.kind.value, **error_fields(wrapped))
         self._is_reported = True
 
 
 class SnapshotMirror:
-    """Shows the newest snapshots of each cluster as records. `mark` may be called from any thread; `show` belongs to one."""
+    """Mirrors the latest snapshots of each cluster as EtcdSnapshot resources.
+
+    `mark_dirty` is thread-safe. `sync` must be called from a single thread.
+    """
 
     def __init__(self, parts: RequestParts) -> None:
         self._parts = parts
@@ -197,15 +204,18 @@ class SnapshotMirror:
         self._marked = set(parts.controllers)
 
     def mark(self, *clusters: str) -> None:
-        """Say that the records of these clusters may no longer be right; without names, of all."""
+        """Mark the given clusters for synchronization, or all clusters if none are given."""
         with self._lock:
             self._marked.update(clusters or self._parts.controllers)
 
     def show(self, seen: Sequence[Request]) -> None:
-        """Correct what is marked; what fails stays marked. Raises ApiUnreachable."""
+        """Synchronize the resources of all dirty clusters.
+
+        A cluster stays dirty if its update fails. Raises ApiUnreachable if the API does not respond.
+        """
         with self._lock:
-            marked = sorted(self._marked)
-        for cluster in marked:
+            dirty = sorted(self._marked)
+        for cluster in dirty:
             with self._lock:
                 self._marked.discard(cluster)
             try:
@@ -216,12 +226,14 @@ class SnapshotMirror:
                 if isinstance(error, ApiUnreachable):
                     raise
 
-    def _show(self, cluster: str, seen: Sequence[Request]) -> None:
+    def _show(self, cluster: str, resources: Sequence[Request]) -> None:
         state = self._parts.board.of(cluster)
         now = self._parts.context.clock.now()
         if state.catalogue is None:
             return
-        changes = plan_records(state.catalogue, seen, store=state.store, limit=self._parts.section.records, now=now)
+        changes = plan_records(
+            state.catalogue, resources, store=state.store, limit=self._parts.section.records, now=now
+        )
         if changes == RecordChanges():
             return
         with self._parts.leadership.work(cluster) as term:
@@ -242,9 +254,9 @@ class SnapshotMirror:
 
 
 class RequestRuns:
-    """Carries requests out, writes their answers, and counts both; safe from any thread.
+    """Runs requests in a thread pool and writes their results. This class is thread-safe.
 
-    `on_end` is called when a request that was claimed here is done with; it is quick.
+    `on_finished` is called after a claimed request finishes, and must not block.
     """
 
     def __init__(self, parts: RequestParts, *, on_end: Callable[[], None]) -> None:
@@ -256,16 +268,16 @@ class RequestRuns:
         self._lock = Lock()
         self._held: set[str] = set()
         self._unreported: dict[str, tuple[Request, RequestStatus]] = {}
-        self._reported: dict[str, str] = {}  # uid -> the code of the failure that was logged last
+        self._reported: dict[str, str] = {}  # the last logged error code by request UID
         self._pool = ThreadPoolExecutor(parts.workers, thread_name_prefix="requests")
 
     def held(self) -> frozenset[str]:
-        """Return the uids that are worked on, or whose answers wait."""
+        """Return the UIDs of the requests that are queued, running or waiting for their result to be written."""
         with self._lock:
             return frozenset(self._held)
 
     def begin(self, request: Request) -> None:
-        """Hand a request over to a thread; nothing is begun any more once this was stopped."""
+        """Submit a request to the thread pool. Do nothing after `stop`."""
         with self._lock:
             self._held.add(request.uid)
         try:
@@ -274,19 +286,19 @@ class RequestRuns:
             self._release(request)
 
     def stop(self) -> None:
-        """Wait for the work that was begun, which is cancelled with the process, and give the rest back."""
+        """Drop queued requests, wait for running requests to finish or be canceled, and write their results."""
         self._pool.shutdown(wait=True, cancel_futures=True)
         self.report()
 
     def report(self, *, only: str | None = None) -> None:
-        """Write the answers that wait; what cannot be written waits for the next call."""
+        """Write the pending results, and keep any that fail for the next call."""
         with self._lock:
             uids = [uid for uid in self._unreported if only in (None, uid)]
-            waiting = [self._unreported.pop(uid) for uid in uids]
-        for claimed, status in waiting:
+            pending = [self._unreported.pop(uid) for uid in uids]
+        for claimed, status in pending:
             try:
                 self._write(claimed, status)
-            except Exception as error:  # noqa: BLE001 - whatever it is, the answer is still there
+            except Exception as error:  # noqa: BLE001 - the result must not be lost
                 with self._lock:
                     self._unreported[claimed.uid] = claimed, status
                 self.failed(claimed, as_ours(error))
@@ -296,18 +308,21 @@ class RequestRuns:
             self._count(claimed, status)
 
     def answer(self, request: Request, status: RequestStatus) -> None:
-        """Answer a request that was not claimed here, unless another process was first. Raises KubernetesError."""
+        """Write the status of a request that this process has not claimed.
+
+        Does nothing if the resource was modified or deleted. Raises KubernetesError for other failures.
+        """
         with suppress(ResourceConflict, ResourceMissing):
             self._announce(self._api.update_status(request, status), status)
             self._count(request, status)
 
     def failed(self, request: Request, error: EtcdDrError) -> None:
-        """Count what a request waits for, and log it when it is not what was logged last."""
+        """Count an error that delays a request, and log it unless it repeats the previous error."""
         self._parts.metrics.add("kubernetes_call_failures", code=error.code)
         with self._lock:
-            is_news = self._reported.get(request.uid) != error.code
+            is_new_error = self._reported.get(request.uid) != error.code
             self._reported[request.uid] = error.code
-        if is_news:
+        if is_new_error:
             self._events.emit("request.waits", level="warning", **_place(request), **error_fields(error))
 
     def _work(self, request: Request) -> None:
@@ -321,7 +336,7 @@ class RequestRuns:
                         self._unreported[claimed.uid] = claimed, status
                     self._parts.metrics.add("requests_unreported")
                     self.report(only=claimed.uid)
-        except Exception as error:  # noqa: BLE001 - whatever it is, the request must not stay held
+        except Exception as error:  # noqa: BLE001 - the request must be released after any error
             self.failed(request, as_ours(error))
         if claimed is not None:
             self._on_end()
@@ -329,7 +344,10 @@ class RequestRuns:
             self._release(request)
 
     def _claim(self, request: Request) -> Request | None:
-        """Claim a request and return it as it is then; None when another process was first. Raises KubernetesError."""
+        """Claim a request and return the updated resource, or None if it was modified or deleted.
+
+        Raises KubernetesError for other failures.
+        """
         holder = self._parts.holder
         try:
             claimed = self._api.update_status(request, running(claimed_by=holder, at=self._clock.now()))
@@ -339,21 +357,23 @@ class RequestRuns:
         return claimed
 
     def _carry_out(self, term: Term, claimed: Request) -> RequestStatus:
-        """Return what came of a claimed request, whatever that was."""
+        """Run a claimed request and return its new status. Errors are converted to a status."""
         try:
             return self._run(term, claimed)
         except Cancelled as stopped:
             return given_back(message=f"the operator was stopped ({stopped.message}); the request will be retried")
-        except Exception as error:  # noqa: BLE001 - see above
+        except Exception as error:  # noqa: BLE001 - every error is reported in the status
             return failed(claimed, Failure.of(as_ours(error)), at=self._clock.now())
 
     def _run(self, term: Term, claimed: Request) -> RequestStatus:
         controller = self._parts.controllers[claimed.cluster]
-        asked_by = f"{claimed.kind} {claimed.name}"
-        labels = {"request": claimed.name, UID_LABEL: claimed.uid, **({"note": claimed.note} if claimed.note else {})}
-        occasion = Occasion(by=asked_by, labels=labels)
+        requester = f"{claimed.kind} {claimed.name}"
+        labels = {"request": claimed.name, UID_LABEL: claimed.uid}
+        if claimed.note:
+            labels["note"] = claimed.note
+        origin = Occasion(by=requester, labels=labels)
         if claimed.kind is RequestKind.DRILL:
-            outcome = controller.drill_now(term, occasion, selector=claimed.selector)
+            outcome = controller.drill_now(term, origin, selector=claimed.selector)
             return drill_completed(
                 claimed,
                 outcome.snapshot,
@@ -363,15 +383,15 @@ class RequestRuns:
                 at=self._clock.now(),
                 not_recorded=outcome.not_recorded,
             )
-        pin_reason = (claimed.note or f"requested by {asked_by}") if claimed.wants_pin else None
-        snapshot = controller.save_now(term, occasion, pin_reason=pin_reason)
+        pin_reason = (claimed.note or f"requested by {requester}") if claimed.wants_pin else None
+        snapshot = controller.save_now(term, origin, pin_reason=pin_reason)
         store = self._parts.board.of(claimed.cluster).store
         return snapshot_completed(claimed, snapshot, store=store, at=self._clock.now())
 
     def _write(self, claimed: Request, status: RequestStatus) -> None:
-        """Write the answer of a request that this process claimed; none is needed where it is gone, or no longer ours.
+        """Write the result of a claimed request, unless the request was deleted or another process has claimed it.
 
-        Raises KubernetesError; then it is to be written later.
+        Raises KubernetesError if the write must be retried later.
         """
         current = claimed
         for _ in range(_REPORT_TRIES):
@@ -398,8 +418,10 @@ class RequestRuns:
 
     def _announce(self, request: Request, status: RequestStatus) -> None:
         failure = status.failure
-        told = [each.message for each in status.conditions if each.name not in ("Accepted", "Failed")]
-        message = "; ".join(told) if failure is None else hint(failure.message, failure.next_step)
+        messages = [
+            condition.message for condition in status.conditions if condition.name not in ("Accepted", "Failed")
+        ]
+        message = "; ".join(messages) if failure is None else hint(failure.message, failure.next_step)
         self._create_event(request, status.phase, status.phase.value, message)
         self._events.emit(
             "request.answered",
@@ -412,13 +434,16 @@ class RequestRuns:
         )
 
     def _create_event(self, request: Request, phase: RequestPhase, reason: str, message: str) -> None:
-        """Create a Kubernetes event about the request; that it cannot be created is no failure of the request."""
-        bad = phase in (RequestPhase.FAILED, RequestPhase.REFUSED)
+        """Create a Kubernetes event. A failure is logged and does not affect the request."""
+        is_warning = phase in (RequestPhase.FAILED, RequestPhase.REFUSED)
         try:
-            self._api.create_event(request, severity="Warning" if bad else "Normal", reason=reason, message=message)
+            self._api.create_event(
+                request, severity="Warning" if is_warning else "Normal", reason=reason, message=message
+            )
         except KubernetesError as error:
-            told = {"error_code": error.code, "error": str(error)}
-            self._events.emit("request.word_lost", level="warning", **_place(request), **told)
+            self._events.emit(
+                "request.word_lost", level="warning", **_place(request), error_code=error.code, error=str(error)
+            )
 
     def _release(self, request: Request) -> None:
         with self._lock:
@@ -430,7 +455,7 @@ def _place(request: Request) -> dict[str, str]:
 
 
 class RequestController:
-    """Threads between `start` and `stop`; `look` is one round of deciding, for callers without threads."""
+    """Reconciles EtcdSnapshot and EtcdDrill resources in background threads."""
 
     def __init__(self, parts: RequestParts) -> None:
         self._parts = parts
@@ -439,32 +464,38 @@ class RequestController:
         self._runs = RequestRuns(parts, on_end=self._loop.wake)
         self._mirror = SnapshotMirror(parts)
         section = parts.section
-        kinds = _KINDS if section.requests else (RequestKind.SNAPSHOT,) if section.records else ()
+        kinds: tuple[RequestKind, ...] = ()
+        if section.requests:
+            kinds = _KINDS
+        elif section.records:
+            kinds = (RequestKind.SNAPSHOT,)
         self.watches = {kind: RequestWatch(kind, parts, on_change=self._on_change) for kind in kinds}
         self._threads: list[Loop] = [*self.watches.values(), self._loop]
-        for cluster, kind in product(parts.controllers if section.requests else (), _KINDS):
-            parts.metrics.begin(cluster=cluster, kind=kind.value)
+        if section.requests:
+            for cluster, kind in product(parts.controllers, _KINDS):
+                parts.metrics.begin(cluster=cluster, kind=kind.value)
         parts.board.on_change(self._on_board)
 
     def start(self) -> None:
-        for each in self._threads:
-            each.start()
+        for thread in self._threads:
+            thread.start()
 
     def stop(self) -> None:
-        """End the threads, and wait for the work that they began."""
-        for each in self._threads:
-            each.ask_to_stop()
+        """Stop the threads and wait for running requests."""
+        for thread in self._threads:
+            thread.ask_to_stop()
         self._runs.stop()
-        for each in self._threads:
-            each.stop()
+        for thread in self._threads:
+            thread.stop()
 
     def look(self) -> None:
-        """Decide on all that is known, once. Raises nothing of ours."""
+        """Reconcile all cached resources once. Expected errors are counted instead of raised."""
         try:
             self._runs.report()
-            for watch in self.watches.values() if self._parts.section.requests else ():
-                for request in watch.known():
-                    self._act(request)
+            if self._parts.section.requests:
+                for watch in self.watches.values():
+                    for request in watch.known():
+                        self._act(request)
             snapshots = self.watches.get(RequestKind.SNAPSHOT)
             if snapshots is not None and snapshots.lists:
                 self._mirror.show(snapshots.known())
@@ -495,8 +526,8 @@ class RequestController:
         )
         try:
             if decision.action is RequestAction.REFUSE:
-                why = {"reason": decision.reason, "message": decision.message}
-                self._runs.answer(request, refused(**why, at=self._clock.now()))
+                status = refused(reason=decision.reason, message=decision.message, at=self._clock.now())
+                self._runs.answer(request, status)
             elif decision.action is RequestAction.RUN:
                 self._runs.begin(request)
             elif decision.action is not RequestAction.LEAVE:
@@ -504,18 +535,20 @@ class RequestController:
         except ApiUnreachable:
             raise
         except EtcdDrError as error:
-            self._runs.failed(request, error)  # what became of it may be known to the store alone: look again
+            self._runs.failed(request, error)  # retry later, since only the store may have the outcome
 
     def _finish(self, request: Request, action: RequestAction) -> None:
-        """Delete a request whose ttl is over, or settle one whose process is gone; where no cluster of ours is meant, any
-        replica deletes."""
+        """Delete an expired request, or determine the outcome of a request whose process has exited.
+
+        This requires leadership, except that any replica may delete a request for an unknown cluster.
+        """
         controller = self._parts.controllers.get(request.cluster)
-        turn = self._parts.leadership.work(request.cluster) if controller is not None else nullcontext(True)
-        with turn as is_ours:
-            if is_ours and action is RequestAction.REMOVE:
+        leadership = self._parts.leadership.work(request.cluster) if controller is not None else nullcontext(True)
+        with leadership as may_act:
+            if may_act and action is RequestAction.REMOVE:
                 with suppress(ResourceConflict, ResourceMissing):
                     self._parts.api.delete(request)
-            elif is_ours and controller is not None:
+            elif may_act and controller is not None:
                 stored = controller.find_labelled(UID_LABEL, request.uid)
                 now = self._clock.now()
                 status = failed(request, INTERRUPTED, at=now)
@@ -534,7 +567,10 @@ def make_request_parts(
     leadership: Leadership,
     registry: CollectorRegistry,
 ) -> RequestParts | None:
-    """Return what requests are answered with, or None where the configuration asks for none. Raises ConfigError; no call is made yet."""
+    """Create the controllers' dependencies, or return None if custom resources are disabled.
+
+    This function does not call the Kubernetes API. Raises ConfigError if the Kubernetes settings are invalid.
+    """
     section = config.kubernetes
     if section is None or not (section.requests or section.records or section.recoveries):
         return None

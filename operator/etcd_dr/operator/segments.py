@@ -1,10 +1,11 @@
-"""What was recorded of one cluster's changes goes into the store, in a thread of its own (docs/concepts/point-in-time-recovery.md).
+"""Uploads recorded changes to the store as segments (see docs/concepts/point-in-time-recovery.md).
 
-- What waits is stored in order, one stretch after another. A recording that began without a snapshot waits for one:
-  the log that is there, where it connects; a snapshot that somebody takes; else one is taken for it.
-- How reading and storing go is one state on the board (`RecordingStatus`). Events have fixed names:
-  `recording.begun`, `recording.resumed` (from another member), `recording.failed`, `recording.works_again`,
-  `recording.gap` and `recording.gap_ended`, each once and not with every try.
+Recordings are uploaded in order. A recording that started without a base snapshot is appended to the stored log if the
+two are continuous. Otherwise, it uses a recent snapshot or triggers a new one.
+
+`RecordingStatus` publishes the combined state of reading and uploading. It logs these events once per transition, not
+on every retry: `recording.begun`, `recording.resumed`, `recording.failed`, `recording.works_again`, `recording.gap` and
+`recording.gap_ended`.
 """
 
 from __future__ import annotations
@@ -40,14 +41,17 @@ _LONGEST_PAUSE_SECONDS = 10.0
 _STOP_SECONDS = 3.0
 _JUST_BEFORE = timedelta(seconds=3)
 _BETWEEN_LOOKS_SECONDS = 5.0
-"""Each look for a snapshot lists those that there are, and the log."""
+"""Searches for a base snapshot are rate-limited, because each one lists all snapshots and the change log."""
 _LEAST_BETWEEN_SNAPSHOTS_SECONDS = 60.0
 _SHORTEST_SNAPSHOT_PAUSE_SECONDS = 5.0
 _LONGEST_SNAPSHOT_PAUSE_SECONDS = 900.0
 
 
 class SegmentStorer(Loop):
-    """Stores as long as it is entered. What is not stored by then is fetched again by whoever goes on."""
+    """The background thread that uploads buffered changes.
+
+    Changes that are still buffered when the thread stops are read from etcd again by the next recording.
+    """
 
     def __init__(self, scope: ClusterScope, runs: SnapshotRuns, status: RecordingStatus) -> None:
         self._scope = scope
@@ -62,7 +66,7 @@ class SegmentStorer(Loop):
             longest=_LONGEST_PAUSE_SECONDS,
             failed=partial(status.failed, side="storing"),
             last=self._end,
-            ends_within=_STOP_SECONDS,  # where the store does not answer, it ends when that does
+            ends_within=_STOP_SECONDS,  # do not wait for an unresponsive store
         )
         self._snapshot_at = -inf
         self._snapshot_pause = _SHORTEST_SNAPSHOT_PAUSE_SECONDS
@@ -70,12 +74,12 @@ class SegmentStorer(Loop):
 
     @property
     def waiting_bytes(self) -> int:
-        """How much is on disk here and not in the store."""
+        """The size of the buffered changes that have not been uploaded yet."""
         with self._lock:
             return sum(writer.waiting_bytes for writer in self._writers)
 
     def add(self, writer: StretchWriter) -> None:
-        """Store what this one gets, after what the others have."""
+        """Append a writer to the upload queue."""
         with self._lock:
             self._writers.append(writer)
 
@@ -90,12 +94,13 @@ class SegmentStorer(Loop):
                 self._store(is_last=True)
         finally:
             with self._lock:
-                writers, self._writers = list(self._writers), deque()
+                writers = list(self._writers)
+                self._writers = deque()
             for writer in writers:
                 writer.close()
 
     def _store_all(self, term: Term, *, is_last: bool) -> None:
-        """Store all that waits. `is_last`: the process stops, and only what takes no time is done."""
+        """Upload all buffered changes. At shutdown, `is_last` is set and slow steps are skipped."""
         while self._writers:
             writer = self._writers[0]
             if writer.stretch is None and writer.first is not None and not is_last:
@@ -111,9 +116,11 @@ class SegmentStorer(Loop):
         scope = self._scope
         status = self._status
         encoder = scope.tools(term.cancellation).encoder
-        while (is_last or not term.cancellation.is_cancelled) and (
-            stored := self._runs.with_room(term, partial(writer.store_next, scope.archive, encoder, grows=not is_last))
-        ) is not None:
+        store_next = partial(writer.store_next, scope.archive, encoder, grows=not is_last)
+        while is_last or not term.cancellation.is_cancelled:
+            stored = self._runs.with_room(term, store_next)
+            if stored is None:
+                break
             covered_until = status.state.covered_until
             if scope.digests is not None and covered_until is not None and stored.changes:
                 scope.digests.stored(covered_until, at=scope.now())
@@ -123,19 +130,24 @@ class SegmentStorer(Loop):
             scope.count("changes_stored_bytes", stored.segment.size_bytes)
 
     def _find_base(self, writer: StretchWriter, first: Recorded, term: Term) -> None:
-        """Say what a recording without a snapshot goes behind. Raises what reading the store and taking a snapshot raise."""
+        """Attach a recording to the stored log or to a base snapshot, taking a snapshot if necessary.
+
+        Errors from reading the store or taking the snapshot propagate.
+        """
         scope = self._scope
         now = self._scope.context.clock.monotonic
         if now() < self._look_at:
             return
         self._look_at = now() + _BETWEEN_LOOKS_SECONDS
         try:
-            known = read_log_to_go_on(scope.archive)
-            log = find_recorded_end(scope.archive, known)
+            stored_log = read_log_to_go_on(scope.archive)
+            log_end = find_recorded_end(scope.archive, stored_log)
         except UNUSABLE:
-            log = None  # it was told when the recording began
-        if log is not None and _goes_on(log.end, first, last=writer.last):
-            self._begin(writer, log.stretch, until=log.until, revision=log.end.revision, previous=log.previous)
+            log_end = None  # already reported when the recording started
+        if log_end is not None and _goes_on(log_end.end, first, last=writer.last):
+            self._begin(
+                writer, log_end.stretch, until=log_end.until, revision=log_end.end.revision, previous=log_end.previous
+            )
             return
         base = self._snapshot_behind(first)
         if base is None and self._take_snapshot(term):
@@ -151,69 +163,69 @@ class SegmentStorer(Loop):
                     ),
                 )
         if base is None:
-            return  # another snapshot is under way, and may do
+            return  # a snapshot that is in progress may become the base
         if writer.is_ended and revision_of(base) > writer.last:
-            writer.close()  # the recording broke off before there was a snapshot: nothing can be built from it
+            writer.close()  # the recording stopped before the snapshot, so it is useless
             return
         self._begin(writer, base.id, until=base.taken_at, revision=revision_of(base))
         self._status.end_gap(base.taken_at)
 
     def _take_snapshot(self, term: Term) -> bool:
-        """Take a snapshot, unless one is under way. Each reads a whole database, so the next one waits for longer,
-        until one fits.
+        """Try to take a base snapshot, and return False if one is in progress or the backoff has not elapsed.
+
+        Each snapshot reads the entire database, so attempts back off exponentially until a usable base exists.
         """
         now = self._scope.context.clock.monotonic
         if now() < self._snapshot_at:
             return False
         is_busy = False
-        least = 0.0
+        min_delay = 0.0
         try:
             is_busy = not self._runs.take_now(term, Occasion("changes"))
-            least = _LEAST_BETWEEN_SNAPSHOTS_SECONDS
+            min_delay = _LEAST_BETWEEN_SNAPSHOTS_SECONDS
         finally:
             if not is_busy:
-                self._snapshot_at = now() + max(self._snapshot_pause, least)
+                self._snapshot_at = now() + max(self._snapshot_pause, min_delay)
                 self._snapshot_pause = min(2 * self._snapshot_pause, _LONGEST_SNAPSHOT_PAUSE_SECONDS)
         return not is_busy
 
     def _begin(
         self,
         writer: StretchWriter,
-        stretch: SnapshotId,
+        base_id: SnapshotId,
         *,
         until: datetime,
         revision: int,
         previous: PreviousSegment | None = None,
     ) -> None:
-        """Put what waits behind what the store has `until` a moment."""
-        writer.begin(stretch, previous=previous)
+        """Attach the writer to a base snapshot. `until` and `revision` give the position that is already stored."""
+        writer.begin(base_id, previous=previous)
         self._look_at = -inf
         self._snapshot_at = -inf
         self._snapshot_pause = _SHORTEST_SNAPSHOT_PAUSE_SECONDS
         if self._scope.digests is not None:
-            self._scope.digests.begin(stretch, after=writer.last)
-        self._status.update(stretch=stretch, covered_until=until, revision=revision)
+            self._scope.digests.begin(base_id, after=writer.last)
+        self._status.update(stretch=base_id, covered_until=until, revision=revision)
 
     def _snapshot_behind(self, first: Recorded) -> Snapshot | None:
-        """Return the first snapshot that a recording can go on behind: one taken since, so that it is of the same history.
+        """Return the earliest snapshot that can serve as the base of a recording, or None.
 
-        Or one that began right before: an operator that starts takes one by its schedule.
+        The snapshot must have been taken after the recording started, so that both share the same history. A few
+        seconds of tolerance allow for the scheduled snapshot that the operator takes at startup.
         """
         since = first.since - _JUST_BEFORE
-        return next(
-            (
-                each
-                for each in usable_bases(self._scope.read_catalogue())
-                if each.taken_at >= since
-                and revision_of(each) >= first.first - 1
-                and each.summary.cluster_id in (None, first.cluster_id)  # Talos does not tell it
-            ),
-            None,
-        )
+        for snapshot in usable_bases(self._scope.read_catalogue()):
+            if (
+                snapshot.taken_at >= since
+                and revision_of(snapshot) >= first.first - 1
+                and snapshot.summary.cluster_id in (None, first.cluster_id)  # Talos does not report the cluster ID
+            ):
+                return snapshot
+        return None
 
 
 def _goes_on(end: RecordedEnd, first: Recorded, *, last: int) -> bool:
-    """Whether a recording has what comes next in the log, of the same history."""
+    """Return whether a recording continues the stored log without a gap and belongs to the same history."""
     return (
         end.cluster_id == first.cluster_id
         and first.first - 1 <= end.revision <= last
@@ -223,7 +235,7 @@ def _goes_on(end: RecordedEnd, first: Recorded, *, last: int) -> bool:
 
 
 class RecordingStatus:
-    """Safe from any thread."""
+    """Tracks the state of change recording and publishes it on the status board. This class is thread-safe."""
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope
@@ -232,7 +244,7 @@ class RecordingStatus:
         self._failures: dict[Side, Failure] = {}
 
     def update(self, **changes: Any) -> None:
-        """Replace fields of the state, and show it."""
+        """Update fields of the recording state and publish the result."""
         with self._lock:
             state = replace(self.state, **changes)
             if state != self.state:
@@ -240,7 +252,7 @@ class RecordingStatus:
                 self._scope.update(recording=state)
 
     def hide(self) -> None:
-        """Show nothing: another replica records."""
+        """Clear the recording state because this replica is not recording."""
         with self._lock:
             self._failures.clear()
             self.state = RecordingState()
@@ -253,27 +265,27 @@ class RecordingStatus:
         self._scope.context.events.emit(event, level=level, **{**self._scope.labels, **fields})
 
     def failed(self, error: Exception, *, side: Side) -> None:
-        """Show why nothing is read or stored."""
-        ours = as_ours(error)
-        if isinstance(ours, Cancelled):
+        """Publish a read or upload error, and log it unless it repeats the previous error."""
+        wrapped = as_ours(error)
+        if isinstance(wrapped, Cancelled):
             return
         with self._lock:
-            known = self._failures.get(side)
-            self._failures[side] = Failure.of(ours)
-            if known is None or known.code != ours.code:
-                place = {**self._scope.labels, "side": side}
-                log_failure(self._scope.context.events, "recording.failed", ours, level="warning", **place)
+            previous = self._failures.get(side)
+            self._failures[side] = Failure.of(wrapped)
+            if previous is None or previous.code != wrapped.code:
+                labels = {**self._scope.labels, "side": side}
+                log_failure(self._scope.context.events, "recording.failed", wrapped, level="warning", **labels)
             self.update(failure=self._failures.get("reading") or self._failures[side])
 
     def works(self, *, side: Side) -> None:
-        """Take note that something was read or stored."""
+        """Clear the error of the given side after a successful read or upload."""
         with self._lock:
             if self._failures.pop(side, None) is not None:
                 self.emit("recording.works_again", side=side)
                 self.update(failure=next(iter(self._failures.values()), None))
 
     def begin_gap(self, since: datetime, reason: str, **evidence: str | int | None) -> None:
-        """Name a time from which nothing can be had. One that goes on already goes on."""
+        """Report the start of a gap in the change log, unless a gap is already open."""
         with self._lock:
             gap = self.state.gap
             if gap is None or gap.until is not None:
@@ -281,14 +293,16 @@ class RecordingStatus:
                 self.emit("recording.gap", level="warning", since=exact_time_document(since), reason=reason, **evidence)
 
     def end_gap(self, at: datetime) -> None:
-        """The recording goes on from this moment."""
+        """Close the open gap, if any, at the given time."""
         with self._lock:
             gap = self.state.gap
             if gap is not None and gap.until is None:
                 at = max(at, gap.since)
                 self.update(gap=replace(gap, until=at))
-                lasted = (at - gap.since).total_seconds()
-                since = exact_time_document(gap.since)
-                told = "recording.gap_ended"
-                reason = gap.reason
-                self.emit(told, level="warning", since=since, duration_seconds=lasted, reason=reason)
+                self.emit(
+                    "recording.gap_ended",
+                    level="warning",
+                    since=exact_time_document(gap.since),
+                    duration_seconds=(at - gap.since).total_seconds(),
+                    reason=gap.reason,
+                )

@@ -1,18 +1,17 @@
-"""The snapshots of one cluster: whether one is due and whose turn it is, the run, its drill, the retry, and retention.
+"""Scheduled and on-demand snapshots of one cluster, including retries and retention.
 
-- Whether a snapshot is due is read from the store each time (domain/snapshots/schedule.py): cron triggers, retries
-  and starts only say *when to look*. So two looks never make two snapshots, and a restart forgets none.
-- One snapshot at a time; a look that comes meanwhile sees nothing, and is made again some seconds later.
-- What is stored is drilled where it can be decrypted here, else the plain copy of the next snapshot. Where changes
-  are recorded, a drill that is due tries a moment between the last two snapshots, which it restores as well.
-- Retention waits for seconds only while something is read that must not disappear (a verification, a drill): then it is put
-  off by some minutes, so that no snapshot waits, of this cluster or of others, which share the threads.
-- Where the store has no room, retention comes first and the run is tried again, once (`with_room`): else a full store
-  would end all backups for ever.
-- Among replicas the one that holds the lease saves. The claim in the store keeps the others away, and the decision
-  there makes one snapshot of the slot, also when the lease moved on while this process was paused
-  (workflows/snapshots/slots.py). Without leases the replica that led last comes first; the others wait a little where
-  the store keeps writers apart, and else the whole life of a claim.
+- The store determines whether a snapshot is due (domain/snapshots/schedule.py). Triggers only cause a check, so
+  repeated checks never duplicate a snapshot and a restart never skips one.
+- Only one snapshot runs at a time. A check that arrives during a snapshot is repeated a few seconds later.
+- A drill tests a stored snapshot if the operator can decrypt it, or else an unencrypted copy of the next snapshot.
+- Retention waits only a few seconds for a running verification or drill and is then postponed. This keeps the snapshot
+  threads, which all clusters share, available.
+- If the store is full, retention runs and the write is retried once. Otherwise, a full store would stop backups
+  permanently.
+- The lease holder takes the snapshot. A claim in the store guarantees one snapshot per schedule slot, even if the lease
+  moved while this process was paused (workflows/snapshots/slots.py).
+- If leases are unavailable, the previous leader has priority. The other replicas wait briefly if the store supports
+  conditional writes, or for the full lifetime of a claim if it does not.
 """
 
 from __future__ import annotations
@@ -55,6 +54,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import held, log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.ports.context import Context, raise_if_cancelled
+from etcd_dr.ports.machine import ScratchDirectories
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
@@ -66,7 +66,7 @@ from etcd_dr.workflows.snapshots.verify import VerifyOutcome
 
 TAKEN_BY = "etcd-dr operator"
 _LET_THE_LAST_LEADER_GO_FIRST = timedelta(seconds=15)
-_FAILURES_BEFORE_GIVING_WAY = 3  # of one replica, which may be the one that cannot reach etcd or the store
+_FAILURES_BEFORE_GIVING_WAY = 3  # another replica may still be able to reach etcd and the store
 _LOOK_UP_SECONDS = 1.0
 _RETENTION_WAITS_SECONDS = 3.0
 _RETENTION_AGAIN = timedelta(minutes=5)
@@ -75,8 +75,8 @@ _BUSY_AGAIN = timedelta(seconds=5)
 _ROOM_AGAIN_SECONDS = 55.0
 _MORE_ROOM_AGAIN_SECONDS = 24 * 3600.0
 _GRACE_WHERE_FULL = timedelta(hours=1)
-"""What interrupted runs left is held for this long where it keeps new snapshots from being stored."""
-_MOST_CHANGES = 50_000  # 2 s of work; there are more where nothing was compacted for long
+"""The shorter grace period for incomplete uploads that applies when the store is full."""
+_MOST_CHANGES = 50_000  # about 2 s of work; a rarely compacted database has more changes
 _RECORDS_AT_ONCE = 5000
 
 Written = TypeVar("Written")
@@ -85,7 +85,7 @@ Record = TypeVar("Record")
 
 @dataclass(frozen=True, slots=True)
 class Occasion:
-    """Why a snapshot is taken, and for whom."""
+    """The reason, requester and labels to record in a snapshot's manifest."""
 
     reason: str = "on-demand"
     by: str = TAKEN_BY
@@ -96,10 +96,10 @@ _SCHEDULED = Occasion("scheduled")
 
 
 class SnapshotRuns:
-    """Public methods may be called from any thread.
+    """Takes the snapshots of one cluster and applies retention. Public methods are thread-safe.
 
-    `before_retention` is called each time with the new snapshot in the catalogue: what is still needed can be pinned.
-    It returns the one that could not be, because the store is full.
+    The `before_retention` hook runs after a new snapshot is in the catalog, and can pin snapshots that are still
+    needed. If the store is too full to write a pin, the hook returns that snapshot's ID so that retention keeps it.
     """
 
     def __init__(self, scope: ClusterScope) -> None:
@@ -114,12 +114,12 @@ class SnapshotRuns:
         self._gives_up_more_from = -inf
 
     def look_at_schedule(self) -> datetime | None:
-        """Take a snapshot if one is due, and return when to look next; None: when the schedule says."""
+        """Take a snapshot if one is due. Return the time of the next check, or None to wait for the next trigger."""
         schedule = self._scope.schedule
         if schedule is None:
             return None
-        with held(self._saving) as is_free:
-            if not is_free:
+        with held(self._saving) as acquired:
+            if not acquired:
                 return self._scope.now() + _BUSY_AGAIN
             with self._scope.term(is_urgent=True) as term:
                 if term is None:
@@ -136,47 +136,52 @@ class SnapshotRuns:
                 self._show_next_run(self._scope.schedule)
 
     def take_now(self, term: Term, occasion: Occasion) -> bool:
-        """Take a snapshot beside the schedule; False: one is under way already. Raises what a snapshot raises."""
-        with held(self._saving) as is_free:
-            if is_free:
+        """Take an unscheduled snapshot, or return False if a snapshot is already running. Errors propagate."""
+        with held(self._saving) as acquired:
+            if acquired:
                 self._save(term, occasion)
-        return is_free
+        return acquired
 
     def with_room(self, term: Term, write: Callable[[], Written], *, is_saving: bool = False) -> Written:
-        """Return what `write` does. Where the store is full, retention makes room, and `write` is called once more.
+        """Call `write` and return its result. If the store is full, free space and retry once.
 
-        `is_saving`: this is the one run that saves, so that no other upload of ours is under way. Raises what `write` raises; the
-        refusal of a full store says what else makes room.
+        Set `is_saving` only while holding the snapshot lock, which guarantees that this process is not uploading
+        another snapshot. If the store stays full, the error is re-raised with a hint on how to free more space.
         """
-        outcome: RetentionOutcome | None = None
-        for is_last in (False, True):
-            try:
-                return write()
-            except (StoreFull, LocalStorageFull) as error:
-                if not self._is_of_store(error):
-                    raise
-                is_freed = False
-                if is_last and is_saving:  # others fill the store, or it keeps what was deleted
-                    self._gives_up_more_from = self._scope.context.clock.monotonic() + _MORE_ROOM_AGAIN_SECONDS
-                if not is_last:
-                    outcome, is_freed = self._make_room(term, is_saving=is_saving)
-                if not is_freed:
-                    add_how_to_make_room(error, self._scope.cluster, self._scope.target.retention.policy, outcome)
-                    raise
-        raise AssertionError("the last attempt must return or raise")
+        scope = self._scope
+        try:
+            return write()
+        except (StoreFull, LocalStorageFull) as error:
+            if not self._is_of_store(error):
+                raise
+            outcome, is_freed = self._make_room(term, is_saving=is_saving)
+            if not is_freed:
+                add_how_to_make_room(error, scope.cluster, scope.target.retention.policy, outcome)
+                raise
+
+        try:
+            return write()
+        except (StoreFull, LocalStorageFull) as error:
+            if not self._is_of_store(error):
+                raise
+            if is_saving:
+                # Deleting did not help. Either other clients are filling the store, or it retains deleted objects.
+                self._gives_up_more_from = scope.context.clock.monotonic() + _MORE_ROOM_AGAIN_SECONDS
+            add_how_to_make_room(error, scope.cluster, scope.target.retention.policy, outcome)
+            raise
 
     def take_on_demand(self, term: Term, occasion: Occasion) -> Snapshot:
-        """Take a snapshot whether or not one is due, after one that is under way. Raises as take_snapshot does."""
+        """Wait for any running snapshot, take a new one and apply retention. Errors from `take_snapshot` propagate."""
         with self._alone(term):
             snapshot = self._take_on_demand(term, occasion)
             self._retain(self._scope.read_catalogue(), term)
         return snapshot
 
     def drill_on_demand(self, term: Term, occasion: Occasion, *, selector: str) -> DrillOutcome:
-        """Drill the snapshot that `selector` names; `fresh`: one that is taken for it. Empty: the newest proven one where it
-        can be decrypted here, else a fresh one.
+        """Run a drill of the snapshot that `selector` specifies.
 
-        Raises as taking and drilling do.
+        The selector `fresh` takes a new snapshot. An empty selector uses the latest verified snapshot if the operator
+        can decrypt it, and a new snapshot otherwise. Snapshot and drill errors propagate.
         """
         ports = self._scope.tools(term.cancellation)
         if selector != "fresh":
@@ -195,13 +200,12 @@ class SnapshotRuns:
                     "spec.snapshot, or repeat the command without --snapshot. To test a stored snapshot, "
                     "run the drill on a machine that has the private key.",
                 )
-        with self._alone(term), self._drills.keeping_copy(ports) as (keep, copies):
-            snapshot = self._take_on_demand(term, occasion, SnapshotHooks(keep_copy=keep))
-            return self._drills.run(snapshot, ports, copy=copies[-1])
+        with self._alone(term), self._drills.keeping_copy(ports) as copy:
+            snapshot = self._take_on_demand(term, occasion, SnapshotHooks(keep_copy=copy.keep))
+            return self._drills.run(snapshot, ports, copy=copy.path)
 
     def drill_if_due(self, schedule: CronSchedule, term: Term) -> None:
-        """Rehearse the recovery of the newest proven snapshot, if a drill is due; where changes are recorded, of a
-        moment between the last two."""
+        """Run a drill if one is due, or defer it to the next snapshot if no stored snapshot can be used."""
         catalogue = self._scope.read_catalogue()
         if not drill_is_due(catalogue, schedule, now=self._scope.now()):
             return
@@ -215,22 +219,23 @@ class SnapshotRuns:
         self._scope.read_catalogue()
 
     def _save_if_due(self, schedule: CronSchedule, term: Term) -> datetime:
-        """Take a snapshot if one is due and it is our turn, and return when to look next."""
+        """Take a snapshot if one is due and no other replica has priority. Return the time of the next check."""
         scope = self._scope
         now = self._scope.now()
         catalogue = scope.read_catalogue()
         run = next_run(schedule, newest_taken_at=self._last_taken_at(catalogue), now=now)
         earliest = now
         if run.is_due(now):
-            served = run.slot
-            again_at = self._save_in_turn(run, schedule, term)
-            if again_at is not None:  # another replica is at it, or comes first: see at that moment how it went
-                scope.update(next_start_at=again_at, guarantees=self.with_room(term, scope.store.guarantees))
-                return again_at
+            completed_slot = run.slot
+            next_check_at = self._save_in_turn(run, schedule, term)
+            if next_check_at is not None:  # another replica has the slot, so check its outcome later
+                scope.update(next_start_at=next_check_at, guarantees=self.with_room(term, scope.store.guarantees))
+                return next_check_at
             catalogue = self._retain(scope.read_catalogue(), term)
             now = scope.now()
             run = next_run(schedule, newest_taken_at=self._last_taken_at(catalogue), now=now)
-            earliest = now + _UNSEEN_AGAIN if run.slot <= served else now  # a store may be late to list what it holds
+            # The store's listing may not include the new snapshot yet.
+            earliest = now + _UNSEEN_AGAIN if run.slot <= completed_slot else now
         elif self._owes_retention:
             self._retain(catalogue, term)
         scope.update(
@@ -239,13 +244,14 @@ class SnapshotRuns:
             last_failure=None,
             guarantees=self.with_room(term, scope.store.guarantees),
         )
-        again_at = max(run.start_at, earliest)
-        return min(again_at, now + _RETENTION_AGAIN) if self._owes_retention else again_at
+        next_check_at = max(run.start_at, earliest)
+        return min(next_check_at, now + _RETENTION_AGAIN) if self._owes_retention else next_check_at
 
     def _save_in_turn(self, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
-        """Save if it is our turn. Returns None when a snapshot was saved, else the moment at which to look again.
+        """Claim the schedule slot and take its snapshot.
 
-        Raises what saving raises, and StoreError.
+        Return None if a snapshot was saved, or the time of the next check if another replica has the slot. Snapshot and
+        store errors propagate.
         """
         scope = self._scope
         now = self._scope.now()
@@ -254,9 +260,9 @@ class SnapshotRuns:
             self._save(term)
             return None
         life = min(scope.claim_life, schedule.longest_gap(now) / 2)
-        turn_at = self._turn_at(run, term, life, now)
-        if turn_at > now:
-            return turn_at
+        claim_at = self._turn_at(run, term, life, now)
+        if claim_at > now:
+            return claim_at
         entry = self.with_room(term, lambda: arbiter.enter(run.slot, term, life=life), is_saving=True)
         if isinstance(entry, Entered):
             return self._save_claimed(arbiter, entry, term)
@@ -271,7 +277,10 @@ class SnapshotRuns:
         return schedule.start_of(schedule.next_after(now))
 
     def _turn_at(self, run: DueRun, term: Term, life: timedelta, now: datetime) -> datetime:
-        """Return when it is our turn to try, which in survival mode depends on who led last."""
+        """Return the earliest time at which to claim a slot.
+
+        In survival mode, the previous leader gets a head start.
+        """
         if term.mode is not LeadershipMode.SURVIVAL or term.led_last:
             return now
         grace = life
@@ -280,14 +289,17 @@ class SnapshotRuns:
         return max(run.start_at + grace, now + grace - timedelta(seconds=term.survived_seconds))
 
     def _save_claimed(self, arbiter: SlotArbiter, entry: Entered, term: Term) -> datetime | None:
-        """Save, and give the slot back when that fails. A slot that turned out to be settled is no failure."""
-        refused: list[Busy] = []
+        """Take the snapshot for a claimed slot, and release the claim on failure.
+
+        If another replica has completed the slot in the meantime, return the time of the next check instead of raising.
+        """
+        rejections: list[Busy] = []
 
         def confirm(manifest: Manifest) -> None:
             try:
                 arbiter.decide(entry, manifest)
             except Busy as error:
-                refused.append(error)
+                rejections.append(error)
                 raise
 
         is_saved = False
@@ -295,7 +307,7 @@ class SnapshotRuns:
             self._save(term, confirm=confirm)
             is_saved = True
         except Busy as error:
-            if error not in refused:
+            if error not in rejections:
                 raise
             self._scope.context.events.emit("slot.lost", cluster=self._scope.cluster, reason=error.message)
             return self._scope.now() + timedelta(seconds=1)
@@ -305,37 +317,39 @@ class SnapshotRuns:
         return None
 
     def _save(
-        self, term: Term, occasion: Occasion = _SCHEDULED, *, confirm: Callable[[Manifest], None] | None = None
+        self, term: Term, origin: Occasion = _SCHEDULED, *, confirm: Callable[[Manifest], None] | None = None
     ) -> None:
-        """Take a snapshot; where a drill waits for one, drill its plain copy. `confirm` is asked when everything but the
-        manifest is stored, and raises Busy to give the snapshot up."""
+        """Take a snapshot, and run any deferred drill on its unencrypted copy.
+
+        `confirm` is called just before the manifest is written. It can raise Busy to discard the snapshot.
+        """
         hooks = SnapshotHooks(confirm=confirm)
         if not self._drills_next_save:
-            self._take(term, occasion, hooks)
+            self._take(term, origin, hooks)
             return
         ports = self._scope.tools(term.cancellation)
-        with self._drills.keeping_copy(ports) as (keep, copies):
-            snapshot = self._take(term, occasion, replace(hooks, keep_copy=keep))
+        with self._drills.keeping_copy(ports) as copy:
+            snapshot = self._take(term, origin, replace(hooks, keep_copy=copy.keep))
             self._drills_next_save = False
             with self._scope.job("drill"):
-                need_recorded(self._drills.run(snapshot, ports, copy=copies[-1]))
+                need_recorded(self._drills.run(snapshot, ports, copy=copy.path))
 
-    def _take(self, term: Term, occasion: Occasion, hooks: SnapshotHooks) -> Snapshot:
-        """Take one snapshot, count it and the objects in it."""
+    def _take(self, term: Term, origin: Occasion, hooks: SnapshotHooks) -> Snapshot:
+        """Take a snapshot, count its Kubernetes objects and update the metrics."""
         self._scope.target.need_own_snapshots()
         scope = self._scope
         ports = self._scope.tools(term.overtaken)
         objects = ObjectCount(scope, ports.context)
-        order = SnapshotOrder(
-            reason=occasion.reason,
-            taken_by=occasion.by,
+        request = SnapshotOrder(
+            reason=origin.reason,
+            taken_by=origin.by,
             endpoint=scope.target.snapshot.endpoint,
-            labels={**scope.target.labels, **occasion.labels},
+            labels={**scope.target.labels, **origin.labels},
             fencing=term.fencing,
             platform=scope.target.platform,
         )
         hooks = replace(hooks, look_into=objects.look_into, changes=scope.digests)
-        outcome = self.with_room(term, lambda: take_snapshot(order, ports=ports, hooks=hooks), is_saving=True)
+        outcome = self.with_room(term, lambda: take_snapshot(request, ports=ports, hooks=hooks), is_saving=True)
         self._gives_up_more_from = -inf
         objects.publish(outcome.snapshot, outcome.usage)
         scope.count("snapshot", result="unproven" if outcome.failed_proofs else "success")
@@ -345,9 +359,9 @@ class SnapshotRuns:
             scope.count("snapshot_phase_seconds", phase.seconds, phase=phase.name)
         return outcome.snapshot
 
-    def _take_on_demand(self, term: Term, occasion: Occasion, hooks: SnapshotHooks = NO_HOOKS) -> Snapshot:
+    def _take_on_demand(self, term: Term, origin: Occasion, hooks: SnapshotHooks = NO_HOOKS) -> Snapshot:
         try:
-            return self._take(term, occasion, hooks)
+            return self._take(term, origin, hooks)
         except EtcdDrError as error:
             if not isinstance(error, Cancelled):
                 self._scope.count("snapshot", result="failure")
@@ -355,7 +369,7 @@ class SnapshotRuns:
 
     @contextmanager
     def _alone(self, term: Term) -> Iterator[None]:
-        """Wait for a snapshot that is under way, then hold off others. Raises Cancelled."""
+        """Hold the snapshot lock for the `with` block. Raises Cancelled if the term is canceled while waiting."""
         while not self._saving.acquire(timeout=_LOOK_UP_SECONDS):
             raise_if_cancelled(term.cancellation)
         try:
@@ -364,7 +378,7 @@ class SnapshotRuns:
             self._saving.release()
 
     def _show_next_run(self, schedule: CronSchedule) -> None:
-        """Show when the next snapshot comes, whichever replica takes it, from what was read last."""
+        """Publish the time of the next snapshot based on the cached catalog, unless the leader provides that time."""
         catalogue = self._scope.state.catalogue
         if catalogue is not None and not self._scope.state.follows_leader:
             now = self._scope.now()
@@ -372,52 +386,54 @@ class SnapshotRuns:
             self._scope.update(next_start_at=run.start_at, failures=0, last_failure=None)
 
     def _last_taken_at(self, catalogue: Catalogue) -> datetime | None:
-        """Return when the last snapshot was taken that counts for the schedule.
+        """Return the time of the latest snapshot that counts toward the schedule.
 
-        Where we have no key, ours are among those that nobody vouches for: else one would be taken every minute. With a key
-        they are not, and nobody makes us leave out a run by putting a snapshot of theirs into the store.
+        Without a signing key, the operator's own snapshots are unsigned and must count, or it would take one every
+        minute. With a key, unsigned snapshots are ignored, so an attacker cannot suppress a run by planting a snapshot
+        in the store.
         """
         if not self._scope.store.signatures.own_key:
-            catalogue = catalogue.trusting([str(each.id) for each in catalogue.unsigned])
+            catalogue = catalogue.trusting([str(snapshot.id) for snapshot in catalogue.unsigned])
         return catalogue.last_taken_at(now=self._scope.now())
 
     def _run_failed(self, error: EtcdDrError | None, schedule: CronSchedule) -> datetime | None:
-        """Count a failed run, and return when to look again: soon, a daily snapshot must not wait for tomorrow."""
+        """Record a failed run and return the retry time, so that a daily snapshot does not wait until the next day."""
         if error is None or isinstance(error, Cancelled):
             return None
         scope = self._scope
         now = self._scope.now()
         failures = scope.state.failures + 1
-        again_at = now + retry_delay(failures=failures, gap=schedule.longest_gap(now))
+        next_check_at = now + retry_delay(failures=failures, gap=schedule.longest_gap(now))
         scope.count("snapshot", result="failure")
-        scope.update(failures=failures, last_failure=Failure.of(error), next_start_at=again_at)
+        scope.update(failures=failures, last_failure=Failure.of(error), next_start_at=next_check_at)
         self._own_failures = self._own_failures + 1 if failures > 1 else 1
         if self._own_failures % _FAILURES_BEFORE_GIVING_WAY == 0:
             scope.leadership.give_way(scope.cluster)
-        return again_at
+        return next_check_at
 
     def _retain(self, catalogue: Catalogue, term: Term) -> Catalogue:
-        """Apply retention and return the catalogue as it is then. A failure is no reason to repeat the snapshot."""
+        """Apply retention and return the updated catalog. A retention failure does not fail the snapshot."""
         scope = self._scope
-        spared = self.before_retention(term)
+        protected_id = self.before_retention(term)
         catalogue = scope.state.catalogue or catalogue
-        with self._deleting() as is_ours:
-            if is_ours:
-                self._apply_retention(catalogue, term, spared=spared)
+        with self._deleting() as acquired:
+            if acquired:
+                self._apply_retention(catalogue, term, spared=protected_id)
         return scope.state.catalogue or catalogue
 
     def _make_room(self, term: Term, *, is_saving: bool) -> tuple[RetentionOutcome | None, bool]:
-        """Remove what the policy gives up and what interrupted runs left; return what came of it, and whether anything went.
+        """Delete incomplete uploads and expired snapshots. Return the retention outcome and whether space was freed.
 
-        Where nothing did, it is not looked at again for a minute: the log of changes asks every few seconds.
+        If nothing was deleted, further attempts are skipped for about a minute, because the change log uploader retries
+        every few seconds.
         """
         scope = self._scope
         now = self._scope.context.clock.monotonic
         if now() < self._makes_room_from:
             return None, False
-        spared = self.before_retention(term)
-        with self._deleting() as is_ours:
-            if not is_ours:
+        protected_id = self.before_retention(term)
+        with self._deleting() as acquired:
+            if not acquired:
                 return None, False
             outcome = None
             is_freed = False
@@ -428,7 +444,10 @@ class SnapshotRuns:
                     is_freed = bool(sweep_uploads(scope.archive.with_context(context), grace=grace).removed)
             with suppress(StoreError):
                 outcome = self._apply_retention(
-                    scope.read_catalogue(), term, spared=spared, is_full=is_saving and now() >= self._gives_up_more_from
+                    scope.read_catalogue(),
+                    term,
+                    spared=protected_id,
+                    is_full=is_saving and now() >= self._gives_up_more_from,
                 )
         if outcome is not None and (outcome.removed or outcome.changes):
             is_freed = True
@@ -438,15 +457,18 @@ class SnapshotRuns:
 
     @contextmanager
     def _deleting(self) -> Iterator[bool]:
-        """Lend the right to delete; False: something is read that must not disappear, and retention is made up for soon."""
-        with held(self._scope.deleting, seconds=_RETENTION_WAITS_SECONDS) as is_ours:
-            self._owes_retention = not is_ours
-            yield is_ours
+        """Try to acquire the deletion lock and yield whether it was acquired. If not, mark retention as pending."""
+        with held(self._scope.deleting, seconds=_RETENTION_WAITS_SECONDS) as acquired:
+            self._owes_retention = not acquired
+            yield acquired
 
     def _apply_retention(
         self, catalogue: Catalogue, term: Term, *, spared: SnapshotId | None, is_full: bool = False
     ) -> RetentionOutcome | None:
-        """Apply retention, and count what came of it; None: it failed, which is told. `spared` stays as if it were pinned."""
+        """Apply retention and update the metrics, treating the snapshot `protected_id` as pinned.
+
+        Errors are logged. Return None if retention failed without producing an outcome.
+        """
         scope = self._scope
         outcome = None
         if spared is not None:
@@ -470,7 +492,10 @@ class SnapshotRuns:
         return outcome
 
     def _is_of_store(self, error: EtcdDrError) -> bool:
-        """Whether it is the store that is full: a directory may share its disk with the scratch files."""
+        """Return whether an out-of-space error concerns the store.
+
+        A directory store may share a disk with scratch files.
+        """
         section = self._scope.target.need_store().directory
         if isinstance(error, StoreFull) or section is None:
             return isinstance(error, StoreFull)
@@ -479,15 +504,29 @@ class SnapshotRuns:
         return False
 
 
+class _PlaintextCopy:
+    """An unencrypted copy of a new snapshot in a scratch directory. `path` is set after `keep` is called."""
+
+    path: Path
+
+    def __init__(self, directories: ScratchDirectories, directory: Path) -> None:
+        self._directories = directories
+        self._directory = directory
+
+    def keep(self, source: Path) -> None:
+        self.path = self._directories.add_file(self._directory, source)
+
+
 class DrillRuns:
-    """Safe from any thread. Raises what `drill_restore` raises."""
+    """Runs the restore drills of one cluster. This class is thread-safe, and errors from `drill_restore` propagate."""
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope
 
     def run_any(self, catalogue: Catalogue, newest: Snapshot, ports: Toolset) -> None:
-        """Drill a moment between the last two snapshots, else the newest one. Raises SnapshotDamaged where the log is
-        at fault, too.
+        """Test a restore to a point in time between the last two snapshots if possible, or else a restore of `newest`.
+
+        Raises SnapshotDamaged if the change log cannot be replayed.
         """
         outcome = self._run_moment(catalogue, ports) or self.run(newest, ports)
         need_recorded(outcome)
@@ -504,7 +543,7 @@ class DrillRuns:
     def run(
         self, snapshot: Snapshot, ports: Toolset, *, copy: Path | None = None, moment: MomentToDrill | None = None
     ) -> DrillOutcome:
-        """Drill what is stored, or the plain copy of what was just taken, and count it."""
+        """Run a drill of a stored snapshot, or of its unencrypted `copy` if given, and count the result."""
         target = self._scope.target
         outcome = drill_restore(
             snapshot, ports=ports, settings=target.drill, objective=target.objectives.rto, scratch=copy, moment=moment
@@ -513,48 +552,44 @@ class DrillRuns:
         return outcome
 
     @contextmanager
-    def keeping_copy(self, ports: Toolset) -> Iterator[tuple[Callable[[Path], None], list[Path]]]:
-        """Yield what keeps the plain copy of a snapshot, and where that will lie until this is left."""
+    def keeping_copy(self, ports: Toolset) -> Iterator[_PlaintextCopy]:
+        """Provide scratch space for an unencrypted copy of the next snapshot, and delete the copy on exit."""
         catalogue = self._scope.state.catalogue
         newest = catalogue.newest if catalogue else None
         size_bytes = newest.summary.database_bytes if newest else 0
         with ports.directories.open(expected_bytes=size_bytes) as directory:
-            copies: list[Path] = []
-
-            def keep(plain: Path) -> None:
-                copies[:] = [ports.directories.add_file(directory, plain)]
-
-            yield keep, copies
+            yield _PlaintextCopy(ports.directories, directory)
 
     def _run_moment(self, catalogue: Catalogue, ports: Toolset) -> DrillOutcome | None:
-        """Drill a moment between the last two snapshots, chosen by chance; None: the log leads to none."""
+        """Test a random restore point between the last two snapshots, or return None if the change log has none."""
         log = self._scope.state.changes
-        chance = random.Random(ports.context.tokens.token())  # noqa: S311 - which moment is tried
-        asked = moment_by_chance(catalogue, log, chance) if log is not None else None
-        return self.run(asked.moment.snapshot, ports, moment=asked) if asked is not None else None
+        rng = random.Random(ports.context.tokens.token())  # noqa: S311 - not used for security
+        selection = moment_by_chance(catalogue, log, rng) if log is not None else None
+        return self.run(selection.moment.snapshot, ports, moment=selection) if selection is not None else None
 
 
 def opens(ports: Toolset, snapshot: Snapshot) -> bool:
-    """Whether what is stored of it can be decrypted here."""
+    """Return whether the snapshot is unencrypted or the operator has a private key."""
     return not snapshot.summary.is_encrypted or ports.decoder.has_identities
 
 
 def need_recorded(outcome: DrillOutcome | VerifyOutcome) -> None:
-    """Raise StoreError where a result that counts already could not be kept: the next look would do the work again.
+    """Raise StoreError if the result could not be saved, because the next run would then repeat the work.
 
-    Credentials that may not write are left alone: whoever gave them knows.
+    A permission error is ignored, on the assumption that read-only credentials are intentional.
     """
     if outcome.refusal is not None and not isinstance(outcome.refusal, StoreDenied):
         raise outcome.refusal
 
 
 class ObjectCount:
-    """Counts the Kubernetes objects of one snapshot in its plain file, while the rest of it is being stored: 1 s of
-    processor time for 300 MB. `context` is that of the run.
+    """Counts the Kubernetes objects in a snapshot's unencrypted file while the snapshot is uploaded.
 
-    Counts name every namespace, and snapshots are encrypted. So they stay in memory, and after a start nothing is
-    known until the second snapshot. Until then the deletions that a snapshot remembers itself tell which namespaces
-    lost most. A count that fails is logged, and costs no snapshot.
+    Counting takes about 1 s of CPU time per 300 MB. A failure is logged and does not affect the snapshot.
+
+    The counts are kept only in memory, because they reveal namespace names that the encrypted snapshot protects. After
+    a restart, a comparison is therefore not possible until the second snapshot. Until then, the most affected
+    namespaces are derived from the deletions in the snapshot's own history.
     """
 
     def __init__(self, scope: ClusterScope, context: Context) -> None:
@@ -564,7 +599,7 @@ class ObjectCount:
         self._hit_hardest: tuple[str, ...] = ()
 
     def look_into(self, plain: Path) -> None:
-        """Count what is in the file; another attempt's count is forgotten. Raises nothing but Cancelled."""
+        """Count the objects in the file, replacing the counts of any earlier attempt. Only Cancelled is raised."""
         self._counts = None
         self._hit_hardest = ()
         earlier = self._scope.state.objects
@@ -574,22 +609,22 @@ class ObjectCount:
                 if earlier is None or earlier.counts is None:
                     changes = islice(self._until_cancelled(versions.changes()), _MOST_CHANGES)
                     self._hit_hardest = hit_hardest(
-                        lost_by_namespace(changes, prefixes={each.prefix for each in counts})
+                        lost_by_namespace(changes, prefixes={group.prefix for group in counts})
                     )
             self._counts = counts
         except Cancelled:
             raise
-        except Exception as error:  # noqa: BLE001 - see above
+        except Exception as error:  # noqa: BLE001 - counting must not fail the snapshot
             log_failure(self._context.events, "objects.not_counted", error, level="warning", **self._scope.labels)
 
     def publish(self, snapshot: Snapshot, usage: UsageTable | None) -> None:
-        """Show what was counted, now that the snapshot is there."""
+        """Publish the counts on the status board after the snapshot is committed."""
         counted = SnapshotObjects(
             str(snapshot.id), snapshot.taken_at, self._counts, hit_hardest=self._hit_hardest, usage=usage
         )
         self._scope.update(objects=counted.compared_with(self._scope.state.objects))
 
     def _until_cancelled(self, records: Iterator[Record]) -> Iterator[Record]:
-        while some := list(islice(records, _RECORDS_AT_ONCE)):
+        while batch := list(islice(records, _RECORDS_AT_ONCE)):
             self._context.raise_if_cancelled()
-            yield from some
+            yield from batch

@@ -1,4 +1,4 @@
-"""Keep a standby replica's view of a cluster in step with the leader's (domain/operator/leader_status.py)."""
+"""Synchronize a standby replica's view of a cluster with the leader's (see domain/operator/leader_status.py)."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ _RETRY_SECONDS = 30.0
 
 
 class StatusExchange:
-    """Publishes and applies the leader's status. Only the thread that renews the leases calls it, so it never blocks.
+    """Publishes the cluster status on the leader and applies it on standby replicas.
 
-    `refresh` schedules a read of one cluster's store.
+    The methods run in the thread that renews the leases, so they must not block. `refresh` schedules a read of a
+    cluster's store.
     """
 
     def __init__(self, board: StatusBoard, *, clock: Clock, refresh: Callable[[str], object]) -> None:
@@ -65,7 +66,11 @@ class StatusExchange:
         self._previous[cluster] = status
 
     def _needs_refresh(self, state: ClusterState, status: LeaderStatus) -> bool:
-        """Read once for each change, because replicas with different settings may never compute the same digest."""
+        """Return whether the leader's status indicates that this replica should read the store again.
+
+        Each new digest triggers only one read, because replicas with different settings may never compute the same
+        digest.
+        """
         previous = self._previous.get(state.cluster, LeaderStatus())
         if not status.can_read_store:
             return previous.can_read_store and state.store_failure is None

@@ -31,7 +31,7 @@ CHECK_INTERVAL = timedelta(seconds=10)
 
 
 class StoreCheck:
-    """Checks the store of one cluster. Safe to use from any thread."""
+    """Checks access to the store of one cluster. This class is thread-safe."""
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope
@@ -52,7 +52,7 @@ class StoreCheck:
             return self._latest
 
     def run(self) -> Failure | None:
-        """Check the store now, and return the reason why a snapshot cannot be stored in it."""
+        """Check the store now. Return the failure that prevents storing snapshots, or None if the check passed."""
         previous = self.failure
         can_read = False
         try:
@@ -74,7 +74,7 @@ class StoreCheck:
         return self._scope.context.clock.monotonic() - self._finished_at >= CHECK_INTERVAL.total_seconds()
 
     def _check_read_access(self) -> None:
-        """The operator lists the store to decide whether a snapshot is due, and reads every snapshot back."""
+        """Check the list and read permissions, which are needed to schedule and verify snapshots."""
         scope = self._scope
         next(scope.store.list(scope.layout.snapshots), None)
         read_marker(scope.archive)
@@ -101,7 +101,7 @@ class StoreCheck:
             self.is_usable = True
 
     def _only_runs_drills(self) -> bool:
-        """Return whether this operator only drills snapshots that another process takes, which needs no write access."""
+        """Return whether the operator is configured only to run drills, which do not require write access."""
         target = self._scope.target
         return target.drill.cron is not None and target.schedule is None and target.watch is None
 
@@ -127,7 +127,7 @@ class StoreCheck:
 
 
 def find_snapshot_problem(state: ClusterState, *, now: datetime) -> Failure | None:
-    """Return the reason why snapshots are not stored although the store passed its check."""
+    """Return a problem that prevents snapshots even though the store passed its check, or None."""
     if state.terms.is_watched:
         return None
     if state.failures and state.last_failure is not None:

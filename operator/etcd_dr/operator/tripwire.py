@@ -1,11 +1,11 @@
-"""The tripwire of one cluster: count, compare, and keep what is still good when keys vanish (domain/snapshots/tripwire.py).
+"""The job that detects mass deletions in one cluster. Its rules are in domain/snapshots/tripwire.py.
 
-- A trip pins the last good snapshot, takes another one of what is left, and is reported by the pin from then on: the next
-  health round finds it in the catalogue, and so does every other process. Which namespaces lost most is written into the pin
-  once what is left was saved, because that tells.
-- It also looks after each snapshot, before retention: the last good one may be the next to go.
-- What fails is tried again at the next look, because the fall is forgotten only when all of it is done. It is reported once.
-- A slow count is made more rarely: it is never under way for more than half a percent of the time.
+- When the key count drops, the job pins the last good snapshot and takes a snapshot of the remaining data. It then adds
+  the most affected namespaces, which the new snapshot reveals, to the pin. Health checks in every process report the
+  deletion based on that pin.
+- A check also runs before retention, which might otherwise delete the last good snapshot.
+- A deletion is logged once, but failed steps are retried on every check until all have succeeded.
+- Slow counts run less often, so that counting takes at most 0.5% of the time.
 """
 
 from __future__ import annotations
@@ -38,13 +38,16 @@ from etcd_dr.ports.operator import Term
 from etcd_dr.wiring.members import tripwire_terms
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 
-_QUIET = timedelta(minutes=15)  # a deletion that goes on is one deletion
+_QUIET = timedelta(minutes=15)  # report an ongoing deletion only once
 _REST_PER_COUNT = 200
 _OCCASION = Occasion("mass-deletion", labels={"tripwire": "mass-deletion"})
 
 
 class TripwireRuns:
-    """Looks at one cluster's keys; one look at a time, from any thread. Public methods raise nothing."""
+    """Monitors a cluster's key count for mass deletions.
+
+    Public methods are thread-safe, and they log errors instead of raising them.
+    """
 
     def __init__(self, scope: ClusterScope, *, runs: SnapshotRuns) -> None:
         self._scope = scope
@@ -60,7 +63,7 @@ class TripwireRuns:
         self._quiet_until: datetime | None = None
 
     def look(self) -> None:
-        """Count once, and act if keys have vanished. Only where this process leads the cluster."""
+        """Count the keys and respond to a mass deletion. Do nothing on a standby replica."""
         if self._terms is None:
             return
         with self._scope.term(is_urgent=True) as term:
@@ -70,32 +73,32 @@ class TripwireRuns:
             self._look(self._terms, term)
 
     def look_before_retention(self, term: Term) -> SnapshotId | None:
-        """Look now, whatever the rest: what vanished since the last look must not lose its snapshot to retention.
+        """Check for a mass deletion now, ignoring the rate limit, so that retention keeps the last good snapshot.
 
-        Returns the one that must stay, though a full store had no room for its pin.
+        Return the ID of a snapshot that must be kept but could not be pinned because the store is full, or None.
         """
         with self._mutex:
-            if self._terms is not None and not self._is_looking:  # else this look needs room itself
+            if self._terms is not None and not self._is_looking:  # a running check can itself trigger retention
                 self._rests_until = 0.0
                 self._look(self._terms, term)
             return self._unpinned
 
-    def _look(self, terms: TripwireTerms, term: Term) -> None:
+    def _look(self, settings: TripwireTerms, term: Term) -> None:
         with self._mutex, self._scope.job("tripwire"):
             self._is_looking = True
             try:
-                fall = self._find(terms)
-                if fall is not None:
-                    self._trip(fall, terms, term)
+                drop = self._find(settings)
+                if drop is not None:
+                    self._trip(drop, settings, term)
             finally:
                 self._is_looking = False
 
     def _forget(self) -> None:
         self._readings: tuple[KeyReading, ...] = ()
-        self._is_fresh = True  # nothing was compared with the newest snapshot yet
-        self._owed: KeyFall | None = None  # it was reported, and what it left could not be pinned or saved yet
+        self._is_fresh = True  # no count has been compared with the latest snapshot yet
+        self._owed: KeyFall | None = None  # a reported deletion whose pin or snapshot is still missing
 
-    def _find(self, terms: TripwireTerms) -> KeyFall | None:
+    def _find(self, settings: TripwireTerms) -> KeyFall | None:
         if self._clock.monotonic() < self._rests_until:
             return None
         try:
@@ -104,31 +107,32 @@ class TripwireRuns:
             self._scope.update(keys_failure=Failure.of(error))
             reading = None
         except EtcdError:
-            return None  # no member answers: health reports that, and why
+            return None  # the health check reports unreachable members
         catalogue = self._scope.state.catalogue
         if reading is None:
-            between = fall_between_snapshots(catalogue, terms) if catalogue is not None else None
-            return between if between != self._reported else None
+            snapshot_drop = fall_between_snapshots(catalogue, settings) if catalogue is not None else None
+            return snapshot_drop if snapshot_drop != self._reported else None
         self._scope.update(keys=reading, keys_failure=None)
         self._rests_until = self._clock.monotonic() + _REST_PER_COUNT * reading.seconds
-        self._readings = remember(self._readings, reading, within=terms.within)
+        self._readings = remember(self._readings, reading, within=settings.within)
         if self._quiet_until is not None and reading.at < self._quiet_until:
             return None
-        fall = fall_between(self._readings, terms)
-        if fall is not None:
-            # Another Kubernetes may have come since, whose events ran out: then what was counted with them says nothing.
+        drop = fall_between(self._readings, settings)
+        if drop is not None:
+            # Another Kubernetes cluster may have started to use this etcd, and its expiring events would resemble a
+            # mass deletion. Detect the event prefixes again and recount.
             with suppress(EtcdError):
                 reading = self._count(looks_for_events=True) or reading
-            self._readings = remember(self._readings, reading, within=terms.within)
+            self._readings = remember(self._readings, reading, within=settings.within)
             self._is_fresh = self._is_fresh or len(self._readings) == 1
-            fall = fall_between(self._readings, terms)
-        if fall is None and self._is_fresh and catalogue is not None:
-            fall = fall_since(catalogue.newest_proven, reading, terms)
-            self._is_fresh = fall is not None
-        return fall or self._owed
+            drop = fall_between(self._readings, settings)
+        if drop is None and self._is_fresh and catalogue is not None:
+            drop = fall_since(catalogue.newest_proven, reading, settings)
+            self._is_fresh = drop is not None
+        return drop or self._owed
 
     def _count(self, *, looks_for_events: bool = False) -> KeyReading | None:
-        """Return a reading; None: there is no way to count. Raises EtcdError."""
+        """Count the live keys, or return None if no counter is configured. Raises EtcdError on failure."""
         if self._scope.counter is None:
             return None
         report = self._scope.state.report
@@ -137,56 +141,55 @@ class TripwireRuns:
         with self._scope.counting:
             return self._scope.counter.count(report, looks_for_events=looks_for_events)
 
-    def _trip(self, fall: KeyFall, terms: TripwireTerms, term: Term) -> None:
+    def _trip(self, drop: KeyFall, settings: TripwireTerms, term: Term) -> None:
         catalogue = self._scope.read_catalogue()
-        if self._owed is not None or not is_known(catalogue, fall):
-            good = last_good(catalogue, fall, terms)
+        if self._owed is not None or not is_known(catalogue, drop):
+            good_snapshot = last_good(catalogue, drop, settings)
             if self._owed is None:
-                self._report(fall, good)
-            self._owed = fall
-            if good is not None:
-                self._unpinned = good.id
-                self._runs.with_room(term, partial(self._pin, good, fall))
+                self._report(drop, good_snapshot)
+            self._owed = drop
+            if good_snapshot is not None:
+                self._unpinned = good_snapshot.id
+                self._runs.with_room(term, partial(self._pin, good_snapshot, drop))
                 self._unpinned = None
-            has_one = catalogue.newest is not None and is_of_what_is_left(catalogue.newest, fall)
-            if not has_one and not self._runs.take_now(term, _OCCASION):
+            has_later_snapshot = catalogue.newest is not None and is_of_what_is_left(catalogue.newest, drop)
+            if not has_later_snapshot and not self._runs.take_now(term, _OCCASION):
                 self._scope.read_catalogue()
-                return  # a run is under way, which may have begun before: the next look comes after it
-            self._name_namespaces(fall)
+                return  # the running snapshot may predate the deletion, so retry on the next check
+            self._name_namespaces(drop)
             self._owed = None
-        self._reported = fall
+        self._reported = drop
         self._quiet_until = self._clock.now() + _QUIET
         self._readings = self._readings[-1:]
         self._is_fresh = False
 
-    def _name_namespaces(self, fall: KeyFall) -> None:
-        """Write into the pin which namespaces lost most, if that is known. A pin that was taken away meanwhile stays away."""
+    def _name_namespaces(self, drop: KeyFall) -> None:
+        """Add the most affected namespaces to the pin, if they are known. A pin that was removed is not recreated."""
         scope = self._scope
         catalogue = scope.read_catalogue()
         objects = scope.state.objects
-        is_left = (
-            objects is not None and catalogue.newest is not None and objects.snapshot_id == str(catalogue.newest.id)
-        )
-        if objects is None or not is_left or not objects.hit_hardest:
+        if objects is None or catalogue.newest is None:
+            return
+        if objects.snapshot_id != str(catalogue.newest.id) or not objects.hit_hardest:
             return
         for snapshot in catalogue.snapshots:
             pin = snapshot.pin
-            if pin is not None and pin.fall is not None and pin.fall.at == fall.at:
-                named = fall.replace(namespaces=some_namespaces(objects.hit_hardest))
-                told = pin.replace(fall=named)
-                pin_snapshot(scope.archive, snapshot.id, told)
+            if pin is not None and pin.fall is not None and pin.fall.at == drop.at:
+                updated_drop = drop.replace(namespaces=some_namespaces(objects.hit_hardest))
+                updated_pin = pin.replace(fall=updated_drop)
+                pin_snapshot(scope.archive, snapshot.id, updated_pin)
                 scope.read_catalogue()
 
-    def _report(self, fall: KeyFall, good: Snapshot | None) -> None:
+    def _report(self, drop: KeyFall, good_snapshot: Snapshot | None) -> None:
         self._scope.context.events.emit(
             "tripwire.tripped",
             level="error",
             **self._scope.labels,
-            keys_before=fall.keys_before,
-            keys_after=fall.keys_after,
-            pinned=str(good.id) if good is not None else None,
+            keys_before=drop.keys_before,
+            keys_after=drop.keys_after,
+            pinned=str(good_snapshot.id) if good_snapshot is not None else None,
         )
 
-    def _pin(self, good: Snapshot, fall: KeyFall) -> None:
-        pin = Pin(at=self._clock.now(), by=PINNED_BY, reason=pin_reason(fall, earlier=good.pin), fall=fall)
-        pin_snapshot(self._scope.archive, good.id, pin)
+    def _pin(self, good_snapshot: Snapshot, drop: KeyFall) -> None:
+        pin = Pin(at=self._clock.now(), by=PINNED_BY, reason=pin_reason(drop, earlier=good_snapshot.pin), fall=drop)
+        pin_snapshot(self._scope.archive, good_snapshot.id, pin)

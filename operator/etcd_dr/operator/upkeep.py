@@ -1,16 +1,15 @@
-"""Defragmentation of one cluster where `upkeep.defragment` asks for it: one member at each look, by the replica that leads.
+"""Automatic defragmentation, which the leader runs on one member at a time if `upkeep.defragment` enables it.
 
-- The last health round says whether any member needs it. While none does, neither members nor store are asked.
-- No snapshot and no count of keys of this process is under way meanwhile: it holds `saving` and `counting`. It gives way
-  to a snapshot that is under way, and one that falls due waits for one member.
-- What keeps it from being done is no failure: it is logged when it changes, and shown as a metric.
-- If the NOSPACE alarm is still active when no member needs defragmentation, that is logged once as an error.
+- The last health check determines whether a member needs defragmentation. If none does, the job makes no requests.
+- The job holds the snapshot and key count locks. It is postponed while a snapshot is running, and a snapshot that
+  becomes due waits for at most one member.
+- A postponement is not a failure. Its reason is exported as a metric and logged when it changes.
+- If the NOSPACE alarm is still active when no member needs defragmentation, an error is logged once.
 """
 
 from __future__ import annotations
 
 from etcd_dr.domain.defragmentation import Defragmentation
-from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.upkeep.plan import Obstacle, Reason, UpkeepPlan, plan_upkeep, snapshot_under_way
 from etcd_dr.errors import EtcdError
 from etcd_dr.hints import ShellCommand, hint
@@ -21,11 +20,11 @@ from etcd_dr.ports.operator import Term
 from etcd_dr.workflows.upkeep.defragment import Defragmenter
 from etcd_dr.workflows.upkeep.record import read_upkeep
 
-_NODE_RECHECK_SECONDS = 3600.0  # nodes are not visited every minute
+_NODE_RECHECK_SECONDS = 3600.0  # avoids inspecting the nodes every minute
 
 
 class UpkeepRuns:
-    """One look at a time; it raises nothing."""
+    """The defragmentation job of one cluster. Runs must not overlap, and errors are logged instead of raised."""
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope
@@ -33,7 +32,7 @@ class UpkeepRuns:
         self._has_reported_alarm = False
 
     def look(self) -> None:
-        """Defragment the next member that needs it, unless something forbids it."""
+        """Defragment the next member that needs it, if it is safe to do so."""
         scope = self._scope
         with scope.term() as term:
             plan = self._plan_from_last_round() if term is not None else None
@@ -46,28 +45,33 @@ class UpkeepRuns:
                     self._note(self._defragment_next(term))
 
     def _plan_from_last_round(self) -> UpkeepPlan | None:
-        seen = self._scope.watch.last_round
+        observation = self._scope.watch.last_round
         state = self._scope.state
-        if seen is None or not state.store_was_asked:
+        if observation is None or not state.store_was_asked:
             return None
-        return plan_upkeep(seen, state.upkeep, when_needed=True)
+        return plan_upkeep(observation, state.upkeep, when_needed=True)
 
     def _report_alarm(self, plan: UpkeepPlan) -> None:
         if plan.alarm is None or plan.due:
             self._has_reported_alarm = False
         elif not self._has_reported_alarm:
             self._has_reported_alarm = True
-            fields = chosen_document(plan.alarm, "kind summary next_step")
-            self._scope.archive.emit("defragmentation.alarm_active", level="error", **fields)
+            self._scope.archive.emit(
+                "defragmentation.alarm_active",
+                level="error",
+                kind=plan.alarm.kind,
+                summary=plan.alarm.summary,
+                next_step=plan.alarm.next_step,
+            )
 
     def _defragment_next(self, term: Term) -> Defragmentation | Obstacle | None:
         scope = self._scope
         if scope.upkeep_ports is None:
             return None
-        with held(scope.saving) as is_free:
-            if not is_free:
+        with held(scope.saving) as acquired:
+            if not acquired:
                 return snapshot_under_way("a snapshot is in progress")
-            with scope.counting:  # a count is over within its deadline
+            with scope.counting:  # a key count has a timeout, so this wait is bounded
                 ports = scope.upkeep_ports(
                     scope.context.stopped_by(term.cancellation), scope.archive, scope.snapshot_facts()
                 )
@@ -90,8 +94,13 @@ class UpkeepRuns:
             )
             raise EtcdError(f"defragmentation failed: {outcome.failure}", subject=outcome.member, next_step=next_step)
         scope.count("defragmentation_freed_bytes", outcome.freed_bytes or 0)
-        keys = "member before_bytes after_bytes duration_seconds=seconds"
-        scope.archive.emit("defragmentation.done", **chosen_document(outcome, keys))
+        scope.archive.emit(
+            "defragmentation.done",
+            member=outcome.member,
+            before_bytes=outcome.before_bytes,
+            after_bytes=outcome.after_bytes,
+            duration_seconds=round(outcome.seconds, 3),
+        )
 
     def _show(self, obstacle: Obstacle | None) -> None:
         reason = obstacle.reason if obstacle is not None else None
@@ -102,5 +111,7 @@ class UpkeepRuns:
             self._scope.archive.emit(
                 "defragmentation.put_off",
                 level="info" if obstacle.reason.passes else "warning",
-                **chosen_document(obstacle, "reason summary next_step"),
+                reason=obstacle.reason.value,
+                summary=obstacle.summary,
+                next_step=obstacle.next_step,
             )

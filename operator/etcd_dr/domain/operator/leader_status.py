@@ -27,7 +27,7 @@ _MAX_STATUS_BYTES = 32_000
 
 
 class VanishedObjects(BaseModel):
-    """The Kubernetes objects that vanished between two snapshots. The fields are those of `SnapshotObjects`."""
+    """The Kubernetes objects that disappeared between two snapshots. The fields mirror `SnapshotObjects`."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -38,7 +38,7 @@ class VanishedObjects(BaseModel):
     is_shared: bool
     vanished: tuple[Vanished, ...]
     namespace_count: NonNegativeInt
-    """The number of namespaces that lost objects. `vanished` may list only those that lost the most."""
+    """The number of namespaces that lost objects. `vanished` may list only the most affected namespaces."""
 
     @classmethod
     def summarize(cls, objects: SnapshotObjects) -> VanishedObjects:
@@ -61,7 +61,7 @@ class VanishedObjects(BaseModel):
 
 
 class RecordedProgress(BaseModel):
-    """How far the leader has stored the change log. The fields are those of `RecordingState`."""
+    """The leader's progress in storing the change log. The fields mirror `RecordingState`."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -85,7 +85,10 @@ class RecordedProgress(BaseModel):
 
 
 class LeaderStatus(BaseModel):
-    """Unknown fields are ignored, so replicas of different releases can run side by side."""
+    """The state that a leader shares with the standby replicas.
+
+    Unknown fields are ignored, so replicas of different releases can run side by side.
+    """
 
     model_config = ConfigDict(frozen=True)
 
@@ -123,10 +126,13 @@ class LeaderStatus(BaseModel):
 
 
 def digest_store_contents(catalogue: Catalogue, *records: object) -> str:
-    """Return a digest that changes with the snapshots, their verification results and pins, and the other `records`."""
+    """Return a digest of the snapshots, their verification results and pins, and any additional `records`."""
     digest = sha256(repr((catalogue.unreadable, catalogue.vanished, records)).encode())
     for snapshot in catalogue.everything:
-        proofs = sorted((proof.level.value, proof.result.value, proof.at) for proof in snapshot.summary.verifications)
-        facts = (snapshot.summary.id, snapshot.pin, snapshot.data, snapshot.vouching.is_enough, proofs)
+        verifications = sorted(
+            (verification.level.value, verification.result.value, verification.at)
+            for verification in snapshot.summary.verifications
+        )
+        facts = (snapshot.summary.id, snapshot.pin, snapshot.data, snapshot.vouching.is_enough, verifications)
         digest.update(repr(facts).encode())
     return digest.hexdigest()[:16]

@@ -1,15 +1,15 @@
-"""Who leads a cluster: the rules of one lease, and of sharing many leases among replicas. Pure; no clock, no I/O.
+"""Pure rules for leader election and for balancing leases across replicas.
 
-Rules:
-- No machine's clock is compared with another's. A record says nothing about *when*; its holder is taken for gone when
-  this process has watched the same beat for the whole duration of the lease on its own steady clock. So a replica that
-  has just started waits one duration before it takes anything over.
-- A holder counts from when it *began* its last successful write, and stops leading `renew_deadline_seconds` later,
-  whether or not it heard anything. Every other replica counts from when the write could be seen, which is later, and
-  for longer. The difference of the two durations is what clocks may drift and requests may linger.
-- Each term has a higher `transitions` than the one before: the fencing number.
-- The words are those of coordination.k8s.io/v1; the timing rules are client-go's (tools/leaderelection), except that a
-  term which lapsed is never picked up again: the same process begins a new one.
+- Clocks of different machines are never compared. A lease expires when this process has observed the same heartbeat for
+  the full lease duration on its own monotonic clock. A new replica therefore waits that long before it takes over a
+  lease.
+- The holder stops leading `renew_deadline_seconds` after it *started* its last successful write, even if the API never
+  responds again. Other replicas start counting later, when they observe the write, and wait longer. The difference
+  between the two durations is the margin for clock drift and slow requests.
+- `transitions` increases with every term and serves as the fencing token.
+
+The terminology comes from coordination.k8s.io/v1, and the timing rules from client-go (tools/leaderelection). Unlike in
+client-go, an expired term is never resumed. The process starts a new term instead.
 """
 
 from __future__ import annotations
@@ -20,13 +20,18 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from hashlib import sha256
+from math import ceil
 
-_LONGEST_NAME = 253  # of an object in Kubernetes
+_LONGEST_NAME = 253  # the limit for Kubernetes object names
 
 
 @dataclass(frozen=True, slots=True)
 class LeaseTimings:
-    """Seconds. `request_seconds` bounds one call; `renew_deadline + request` stays below `lease`."""
+    """The timing settings of leader election.
+
+    `request_seconds` is the timeout of one API call. Its sum with `renew_deadline_seconds` must be less than
+    `lease_seconds`.
+    """
 
     lease_seconds: float = 30.0
     renew_deadline_seconds: float = 20.0
@@ -36,11 +41,14 @@ class LeaseTimings:
 
 @dataclass(frozen=True, slots=True)
 class LeaseRecord:
-    """A lease as it is stored. `holder` empty: free. `version` is the API's, empty for one that is not stored yet.
+    """A lease as it is stored in the Kubernetes API.
 
-    `wanted_by` is a replica with fewer leases that asks its holder to let go. The two moments are the holder's wall
-    clock, for people to read; here they only tell one beat from the next. `status` is the holder's encoded
-    `LeaderStatus`.
+    Attributes:
+    - `holder` is empty if the lease is free.
+    - `acquired_at` and `renewed_at` come from the holder's wall clock, so they are never used to compute expiry.
+    - `wanted_by` identifies a replica with fewer leases that has requested a handover.
+    - `version` is the resource version. It is empty if the lease has not been created yet.
+    - `status` is the holder's encoded `LeaderStatus`.
     """
 
     cluster: str
@@ -55,16 +63,17 @@ class LeaseRecord:
 
     @property
     def beat(self) -> tuple[str, int, datetime | None]:
-        """What changes with each sign of life of the holder; a request to hand over is none."""
+        """A value that changes with every renewal, but not with a handover request."""
         return (self.holder, self.transitions, self.renewed_at)
 
 
 @dataclass(frozen=True, slots=True)
 class Candidacy:
-    """One lease as the process `me` sees it. All times are seconds of its own steady clock.
+    """One replica's view of a lease.
 
-    `seen_at`: when the beat was first seen as it is; None: the API was not asked yet. `renewed_at`: when the last write
-    that is known to have succeeded was begun; None: no term.
+    Times are in seconds on the replica's monotonic clock. `observed_at` is when the current heartbeat was first
+    observed, or None before the first read. `renewed_at` is when the replica started its last successful write, or None
+    if it has no term.
     """
 
     cluster: str
@@ -75,35 +84,37 @@ class Candidacy:
     renewed_at: float | None = None
 
     def observe(self, record: LeaseRecord | None, *, at: float) -> Candidacy:
-        """Return the view after the API showed `record` (None: there is none). Another's name in it ends our term."""
-        beats = {each.beat if each is not None else None for each in (record, self.record)}
-        same_beat = self.seen_at is not None and len(beats) == 1
+        """Return the view after reading `record`, which is None if the lease does not exist.
+
+        This replica's term ends if it is no longer the holder.
+        """
+        heartbeats = {lease.beat if lease is not None else None for lease in (record, self.record)}
+        is_same_heartbeat = self.seen_at is not None and len(heartbeats) == 1
         is_ours = record is not None and record.holder == self.me
         return replace(
             self,
             record=record,
-            seen_at=self.seen_at if same_beat else at,
+            seen_at=self.seen_at if is_same_heartbeat else at,
             renewed_at=self.renewed_at if is_ours else None,
         )
 
     def written(self, record: LeaseRecord, *, begun_at: float, at: float) -> Candidacy:
-        """Return the view after our own write, begun at `begun_at`, was answered with `record`."""
+        """Return the view after this replica successfully wrote `record`."""
         renewed_at = begun_at if record.holder == self.me else None
         return replace(self, record=record, seen_at=at, renewed_at=renewed_at)
 
     def ended(self) -> Candidacy:
-        """Return the view without a term."""
         return replace(self, renewed_at=None)
 
     def leads(self, now: float) -> bool:
         return self.renewed_at is not None and now - self.renewed_at < self.timings.renew_deadline_seconds
 
     def has_lapsed(self, now: float) -> bool:
-        """Whether a term ran out that was not ended yet."""
+        """Return whether a term that is still open has missed its renewal deadline."""
         return self.renewed_at is not None and not self.leads(now)
 
     def free_seconds(self, now: float) -> float | None:
-        """Return for how long the lease has been free as far as we saw; None: it is held, or was never looked at."""
+        """Return how long the lease has been free, or None if it is held or has not been read yet."""
         if self.seen_at is None or self.renewed_at is not None:
             return None
         if self.record is None or self.record.holder in ("", self.me):
@@ -112,18 +123,18 @@ class Candidacy:
         return expired_for if expired_for >= 0 else None
 
     def holder(self, now: float) -> str:
-        """Return who holds it, as far as we know; empty: it is free."""
+        """Return the last known holder, or an empty string if the lease is free."""
         if self.leads(now):
             return self.me
         is_held = self.seen_at is not None and self.free_seconds(now) is None
         return self.record.holder if is_held and self.record is not None and self.record.holder != self.me else ""
 
     def renewal(self, wall: datetime) -> LeaseRecord:
-        """Return what to write to go on leading."""
+        """Return the record that renews the current term."""
         return replace(self._current, renewed_at=wall)
 
     def acquisition(self, wall: datetime) -> LeaseRecord:
-        """Return what to write to begin a term. Requests to hand over end with it."""
+        """Return the record that starts a new term and clears any handover request."""
         current = self._current
         return replace(
             current,
@@ -136,12 +147,14 @@ class Candidacy:
         )
 
     def release(self, wall: datetime) -> LeaseRecord:
-        """Return what to write to let go at once. A request to hand over stays, so that the replica
-        which made it comes first."""
+        """Return the record that releases the lease.
+
+        A handover request is preserved so that the requesting replica has priority.
+        """
         return replace(self._current, holder="", renewed_at=wall)
 
     def hand_over_request(self) -> LeaseRecord:
-        """Return what to write to ask the holder to let go; its beat stays what it was."""
+        """Return the record that requests a handover without changing the heartbeat."""
         return replace(self._current, wanted_by=self.me)
 
     @property
@@ -151,7 +164,10 @@ class Candidacy:
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """How many leases each replica holds, as one of them sees it. A replica without any is seen when it asks."""
+    """The number of leases that each known replica holds.
+
+    A replica that holds no leases is known only after it requests a handover.
+    """
 
     me: str
     leases: int
@@ -159,16 +175,22 @@ class Spread:
 
     @classmethod
     def seen(cls, candidacies: Iterable[Candidacy], *, me: str, now: float) -> Spread:
-        """Return the spread over the replicas that hold or want something, and this one."""
-        listed = tuple(candidacies)
-        held = Counter(holder for each in listed if (holder := each.holder(now)))
-        askers = {each.record.wanted_by for each in listed if each.record is not None and each.holder(now)} - {""}
-        return cls(me, len(listed), {name: held[name] for name in held.keys() | askers | {me}})
+        """Count the leases of this replica and of every replica that holds or has requested a lease."""
+        views = tuple(candidacies)
+        counts: Counter[str] = Counter()
+        replicas = {me}
+        for candidacy in views:
+            if holder := candidacy.holder(now):
+                counts[holder] += 1
+                replicas.add(holder)
+                if candidacy.record is not None and candidacy.record.wanted_by:
+                    replicas.add(candidacy.record.wanted_by)
+        return cls(me, len(views), {name: counts[name] for name in replicas})
 
     @property
     def most(self) -> int:
-        """The largest number that is fair: all leases over all replicas, rounded up."""
-        return -(-self.leases // len(self.held))
+        """The number of leases per replica, rounded up."""
+        return ceil(self.leases / len(self.held))
 
     @property
     def mine(self) -> int:
@@ -176,11 +198,11 @@ class Spread:
 
 
 def may_acquire(candidacy: Candidacy, spread: Spread, *, now: float, is_reluctant: bool = False) -> bool:
-    """Tell whether to try for a lease now.
+    """Return whether this replica should try to acquire the lease now.
 
-    A replica that has its share, sees that another one asked for this lease, or gave it up because it failed at the
-    work, leaves it free for one lease duration more: a replica with fewer leases comes first, and nothing stays without
-    a leader when there is none.
+    The replica waits one extra lease duration if it already has its fair share, if another replica requested the lease,
+    or if it has low priority, for example after repeated failures. This lets other replicas go first, but never leaves
+    a cluster without a leader.
     """
     free_seconds = candidacy.free_seconds(now)
     if free_seconds is None:
@@ -188,53 +210,56 @@ def may_acquire(candidacy: Candidacy, spread: Spread, *, now: float, is_reluctan
     wanted_by = candidacy.record.wanted_by if candidacy.record is not None else ""
     if wanted_by == candidacy.me and not is_reluctant:
         return True
-    comes_second = is_reluctant or spread.mine >= spread.most or wanted_by != ""
-    return free_seconds >= (candidacy.timings.lease_seconds if comes_second else 0)
+    must_wait = is_reluctant or spread.mine >= spread.most or wanted_by != ""
+    return free_seconds >= (candidacy.timings.lease_seconds if must_wait else 0)
 
 
 def should_give(candidacy: Candidacy, spread: Spread, *, now: float) -> bool:
-    """Tell whether to let go of a lease that another replica asked for, which has at least two fewer."""
+    """Return whether a replica with at least two fewer leases has requested this lease."""
     wanted_by = candidacy.record.wanted_by if candidacy.record is not None else ""
-    is_asked = candidacy.leads(now) and wanted_by not in ("", candidacy.me)
-    return is_asked and spread.mine > spread.held.get(wanted_by, 0) + 1
+    is_requested = candidacy.leads(now) and wanted_by not in ("", candidacy.me)
+    return is_requested and spread.mine > spread.held.get(wanted_by, 0) + 1
 
 
 def leases_to_ask_for(candidacies: Iterable[Candidacy], spread: Spread, *, now: float) -> tuple[Candidacy, ...]:
-    """Return the leases to ask other replicas for: from those that have at least two more, until they have not."""
-    held = dict(spread.held)
-    unasked = []
-    for each in in_own_order(candidacies, spread.me):
-        wanted_by = each.record.wanted_by if each.record is not None else ""
-        if wanted_by == spread.me and _has_more(held, each.holder(now), spread.me):
-            _move(held, each.holder(now), spread.me)  # asked for already, and not in vain
+    """Return the leases to request so that no replica holds two or more leases more than this replica."""
+    counts = dict(spread.held)
+    unrequested = []
+    for candidacy in in_own_order(candidacies, spread.me):
+        wanted_by = candidacy.record.wanted_by if candidacy.record is not None else ""
+        if wanted_by == spread.me and _has_more(counts, candidacy.holder(now), spread.me):
+            _move(counts, candidacy.holder(now), spread.me)  # count a pending request as granted
         elif not wanted_by:
-            unasked.append(each)
+            unrequested.append(candidacy)
     chosen = []
-    for each in unasked:
-        if _has_more(held, each.holder(now), spread.me):
-            _move(held, each.holder(now), spread.me)
-            chosen.append(each)
+    for candidacy in unrequested:
+        if _has_more(counts, candidacy.holder(now), spread.me):
+            _move(counts, candidacy.holder(now), spread.me)
+            chosen.append(candidacy)
     return tuple(chosen)
 
 
-def _has_more(held: dict[str, int], holder: str, me: str) -> bool:
-    """Tell whether a lease of `holder` would be better off here. A free one, or that of an unknown replica, is not."""
-    return holder != me and held.get(holder, 0) > held[me] + 1
+def _has_more(counts: dict[str, int], holder: str, me: str) -> bool:
+    """Return whether `holder` has at least two more leases than this replica."""
+    return holder != me and counts.get(holder, 0) > counts[me] + 1
 
 
-def _move(held: dict[str, int], giver: str, taker: str) -> None:
-    held[giver] -= 1
-    held[taker] += 1
+def _move(counts: dict[str, int], source: str, destination: str) -> None:
+    counts[source] -= 1
+    counts[destination] += 1
 
 
 def in_own_order(candidacies: Iterable[Candidacy], me: str) -> tuple[Candidacy, ...]:
-    """Return them in an order that differs between replicas, so that two of them rarely try for the same one."""
-    return tuple(sorted(candidacies, key=lambda each: sha256(f"{me} {each.cluster}".encode()).digest()))
+    """Sort the leases in an order specific to this replica, so that replicas rarely compete for the same lease."""
+    return tuple(sorted(candidacies, key=lambda candidacy: sha256(f"{me} {candidacy.cluster}".encode()).digest()))
 
 
 def lease_name(group: str, cluster: str) -> str:
-    """Return the name of a cluster's lease: the cluster's own where Kubernetes allows it, else one that is like it."""
+    """Return the name of a cluster's lease.
+
+    A cluster name that is not valid in Kubernetes is sanitized and given a hash suffix.
+    """
     if "_" not in cluster and "-." not in cluster and ".-" not in cluster:
         return f"{group}-{cluster}"
-    mark = sha256(cluster.encode()).hexdigest()[:10]
-    return f"{group}-{re.sub(r'[^a-z0-9]+', '-', cluster)}-{mark}"[:_LONGEST_NAME]
+    suffix = sha256(cluster.encode()).hexdigest()[:10]
+    return f"{group}-{re.sub(r'[^a-z0-9]+', '-', cluster)}-{suffix}"[:_LONGEST_NAME]

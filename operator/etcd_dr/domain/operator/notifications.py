@@ -1,11 +1,12 @@
-"""What is worth a message to people, and when.
+"""Rules that decide which problems trigger a notification, and when.
 
-- A condition is a finding of the last health round from `warning` on, or one about what the rounds do not see: runs
-  that fail, older snapshots that are damaged, a drill or a recovery that failed (docs/how-to/send-notifications.md lists their
-  codes). What is not known yet is no condition. None ever holds a secret.
-- A receiver hears of a condition once it has held for `settle`, again after each `repeat`, at once when it gets worse,
-  and once more when it has been gone for `settle`. What comes and goes faster is never reported, nor is its end.
-- All news of one moment is one message.
+A *condition* is a health finding of severity `warning` or higher, or a problem that health checks do not cover: failing
+snapshot runs, damaged older snapshots, or a failed drill or recovery. docs/how-to/send-notifications.md lists the
+codes. Conditions never contain secrets.
+
+A receiver is notified when a condition has been active for `settle`, after every `repeat` interval, as soon as the
+severity increases, and when the condition has been absent for `settle`. Conditions that clear sooner are never
+reported. Simultaneous updates are combined into one message.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
+from typing import NamedTuple
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.report import HealthReport
@@ -28,7 +30,10 @@ Identity = tuple[str, str | None, str]
 _FAILURES_BEFORE_REPORTED = 2
 _ENDED_BY_A_SNAPSHOT = ("snapshot.stale", "objective.rpo_broken", "objective.rpo_at_risk")
 _HARM_ONLY_UPGRADES = ("members.removed_in_database", "members.learner_in_database", "etcd.downgrade_open")
-"""As warnings: no restart brings them out. The status page has them, and `upgrade check`."""
+"""At severity `warning`, these findings affect upgrades but not restarts, so they trigger no notification.
+
+The status page and `upgrade check` still report them.
+"""
 _PAGES = {
     "alarm": "space",
     "alarm.corrupt": "divergence",
@@ -53,7 +58,7 @@ _OTHER_PAGE = "findings"
 
 
 class ConditionChange(StrEnum):
-    """What is new about a condition. `reminder`: it was reported before, and still holds."""
+    """The reason why a condition appears in a notification."""
 
     RAISED = "raised"
     REMINDER = "reminder"
@@ -62,7 +67,7 @@ class ConditionChange(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """One condition in a message. `since` is when it was first seen."""
+    """A condition in a notification, with the time when it was first observed."""
 
     change: ConditionChange
     condition: Finding
@@ -71,13 +76,13 @@ class Item:
 
     @property
     def summary(self) -> str:
-        """What is wrong, and with which member."""
+        """The condition's summary, prefixed with the affected member if there is one."""
         return f"{self.condition.member}: {self.condition.summary}" if self.condition.member else self.condition.summary
 
 
 @dataclass(frozen=True, slots=True)
 class Notification:
-    """One message to one receiver about one cluster. `is_test`: it only shows that messages arrive."""
+    """A message to one receiver about one cluster."""
 
     cluster: str
     at: datetime
@@ -86,25 +91,25 @@ class Notification:
 
     @property
     def is_firing(self) -> bool:
-        """Whether it speaks of anything that is not over."""
+        """Whether the message contains an unresolved condition."""
         return any(item.change is not ConditionChange.RESOLVED for item in self.items)
 
     @property
     def severity(self) -> Severity:
-        """The worst of what is not over; `ok` where all of it is."""
-        held = (item.condition.severity for item in self.items if item.change is not ConditionChange.RESOLVED)
-        return max(held, key=lambda severity: severity.rank, default=Severity.OK)
+        """The highest severity of the unresolved conditions, or `ok` if all are resolved."""
+        severities = (item.condition.severity for item in self.items if item.change is not ConditionChange.RESOLVED)
+        return max(severities, key=lambda severity: severity.rank, default=Severity.OK)
 
     @property
     def title(self) -> str:
-        """The message in one line."""
+        """A one-line summary of the message."""
         if self.is_test:
             return "etcd-dr: this is a test notification, no action is required"
-        held = [item for item in self.items if item.change is not ConditionChange.RESOLVED]
-        first = (held or list(self.items))[0]
-        word = self.severity.upper() if held else "RESOLVED"
-        more = f" (and {len(self.items) - 1} more)" if len(self.items) > 1 else ""
-        return f"{word} {self.cluster}: {first.summary}{more}"
+        active = [item for item in self.items if item.change is not ConditionChange.RESOLVED]
+        first = (active or list(self.items))[0]
+        prefix = self.severity.upper() if active else "RESOLVED"
+        suffix = f" (and {len(self.items) - 1} more)" if len(self.items) > 1 else ""
+        return f"{prefix} {self.cluster}: {first.summary}{suffix}"
 
 
 def conditions_of(
@@ -116,43 +121,50 @@ def conditions_of(
     recovery: WatchedRecovery | None = None,
     is_catching_up: bool = False,
 ) -> tuple[Finding, ...]:
-    """Return everything that is wrong with a cluster, worst first; each identity once. None: not known yet.
+    """Return a cluster's active conditions without duplicates, most severe first.
 
-    `failures` counts failed scheduled runs in a row. `is_catching_up`: the first snapshot after a pause is on its way.
+    Inputs that are None are not known yet and produce no conditions. `failures` is the number of consecutive failed
+    scheduled snapshots. Set `is_catching_up` while the first snapshot after downtime is pending, to suppress the
+    findings that this snapshot will resolve.
     """
-    seen = [
+    conditions = [
         finding
         for finding in (report.findings if report else ())
         if finding.severity.rank > Severity.INFO.rank
         and not (finding.severity is Severity.WARNING and finding.code in _HARM_ONLY_UPGRADES)
     ]
     if is_catching_up:
-        seen = [finding for finding in seen if finding.code not in _ENDED_BY_A_SNAPSHOT]
+        conditions = [finding for finding in conditions if finding.code not in _ENDED_BY_A_SNAPSHOT]
     if last_failure is not None and failures >= _FAILURES_BEFORE_REPORTED:
         summary = f"{failures} consecutive snapshot attempts failed: {last_failure.message}"
         next_step = last_failure.next_step or hint(
             "Take a snapshot manually to see the error:", ShellCommand("etcd-dr snapshot save")
         )
-        seen.append(Finding("snapshot.failing", Severity.WARNING, summary, next_step))
+        conditions.append(Finding("snapshot.failing", Severity.WARNING, summary, next_step))
     if recovery is not None and recovery.state is WatchedState.FAILED:
         about = recovery.recovery_id
-        seen.append(Finding("recovery.failed", Severity.CRITICAL, recovery.summary, recovery.next_step, about=about))
+        conditions.append(
+            Finding("recovery.failed", Severity.CRITICAL, recovery.summary, recovery.next_step, about=about)
+        )
     if catalogue is not None:
-        seen += _found_in(catalogue)
-    found = dict[Identity, Finding]()
-    for condition in seen:
-        found.setdefault(condition.identity, condition)
-    return tuple(sorted(found.values(), key=lambda c: -c.severity.rank))
+        conditions += _found_in(catalogue)
+    unique = dict[Identity, Finding]()
+    for condition in conditions:
+        unique.setdefault(condition.identity, condition)
+    return tuple(sorted(unique.values(), key=lambda condition: -condition.severity.rank))
 
 
 def runbook_page(code: str) -> str:
-    """Return the name of the page below docs/runbooks for a condition's code."""
+    """Return the file name in docs/runbooks for a condition code."""
     family = code.partition(".")[0]
     return f"{_PAGES.get(code) or _PAGES.get(family, _OTHER_PAGE)}.md"
 
 
 def _found_in(catalogue: Catalogue) -> Iterator[Finding]:
-    """Yield what is wrong in the store. The newest snapshot is left to the health rounds."""
+    """Yield conditions for damaged snapshots and a failed drill.
+
+    The latest snapshot is not checked for damage, because the health check already covers it.
+    """
     for snapshot in catalogue.snapshots[:-1]:
         if snapshot.is_damaged and not (snapshot.is_gone and snapshot.summary.watched is not None):
             summary = f"snapshot {snapshot.id} is damaged: {snapshot.damage}"
@@ -161,14 +173,17 @@ def _found_in(catalogue: Catalogue) -> Iterator[Finding]:
             )
             yield Finding("snapshot.damaged", Severity.CRITICAL, summary, next_step, about=str(snapshot.id))
     if catalogue.failed_drill is not None:
-        judged = judge_failed_drill(*catalogue.failed_drill)
+        evaluation = judge_failed_drill(*catalogue.failed_drill)
         about = str(catalogue.failed_drill[0].id)
-        yield Finding("drill.failed", judged.severity, judged.summary, judged.next_step, about=about)
+        yield Finding("drill.failed", evaluation.severity, evaluation.summary, evaluation.next_step, about=about)
 
 
 @dataclass(frozen=True, slots=True)
 class Preferences:
-    """Which conditions a receiver hears of. `clusters` empty: of all. `repeat` None: nothing twice."""
+    """A receiver's filters and timing settings.
+
+    An empty `clusters` set matches all clusters. Setting `repeat` to None disables reminders.
+    """
 
     min_severity: Severity = Severity.WARNING
     clusters: frozenset[str] = frozenset()
@@ -177,14 +192,17 @@ class Preferences:
     repeat: timedelta | None = timedelta(hours=4)
 
     def wants(self, cluster: str, condition: Finding) -> bool:
-        """Return whether the receiver hears of it. An unknown state is reported to every receiver."""
-        loud = condition.severity.rank >= self.min_severity.rank or condition.severity is Severity.UNKNOWN
-        return loud and (not self.clusters or cluster in self.clusters)
+        """Return whether the condition passes the receiver's filters. Severity `unknown` passes any severity filter."""
+        is_severe_enough = condition.severity.rank >= self.min_severity.rank or condition.severity is Severity.UNKNOWN
+        return is_severe_enough and (not self.clusters or cluster in self.clusters)
 
 
 @dataclass(frozen=True, slots=True)
 class LedgerEntry:
-    """One condition. `reported_at` None: not yet reported; `gone_since` None: it holds."""
+    """The notification history of one condition.
+
+    `reported_at` is None until the condition is reported. `cleared_at` is None while the condition is active.
+    """
 
     condition: Finding
     since: datetime
@@ -194,12 +212,12 @@ class LedgerEntry:
 
 
 Ledger = Mapping[Identity, LedgerEntry]
-"""What a receiver knows of; a new one knows nothing."""
+"""The conditions that are tracked for one receiver and cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The ledger after the message, what the message says, and when to look again even if nothing changes."""
+    """The updated ledger, the updates to send, and the time of the next evaluation."""
 
     ledger: Ledger
     news: tuple[tuple[ConditionChange, LedgerEntry], ...]
@@ -207,33 +225,44 @@ class Verdict:
 
 
 def decide(ledger: Ledger, conditions: Iterable[Finding], *, now: datetime, preferences: Preferences) -> Verdict:
-    """Return what has to be reported now. `conditions` are those that the receiver hears of."""
-    held = {condition.identity: condition for condition in conditions}
+    """Decide which updates to send now. The caller must already have applied the receiver's filters to `conditions`."""
+    active = {condition.identity: condition for condition in conditions}
     entries: dict[Identity, LedgerEntry] = {}
-    news: list[tuple[ConditionChange, LedgerEntry]] = []
-    moments: list[datetime] = []
-    steps = [_holds(ledger.get(key), condition, now=now, preferences=preferences) for key, condition in held.items()]
-    steps += [_is_gone(ledger[key], now=now, preferences=preferences) for key in ledger if key not in held]
-    for entry, change, again_at in steps:
+    updates: list[tuple[ConditionChange, LedgerEntry]] = []
+    check_times: list[datetime] = []
+    transitions = [
+        _holds(ledger.get(key), condition, now=now, preferences=preferences) for key, condition in active.items()
+    ]
+    transitions += [_is_gone(ledger[key], now=now, preferences=preferences) for key in ledger if key not in active]
+    for entry, change, next_check_at in transitions:
         if entry is not None and change is not None:
-            news.append((change, entry))
+            updates.append((change, entry))
         if entry is not None and change is not ConditionChange.RESOLVED:
             entries[entry.condition.identity] = entry
-        if again_at is not None:
-            moments.append(again_at)
+        if next_check_at is not None:
+            check_times.append(next_check_at)
     if not preferences.send_resolved:
-        news = [pair for pair in news if pair[0] is not ConditionChange.RESOLVED]
-    # The worst first, news before reminders, and what is over last: a chat may have no room for the end.
-    order = list(ConditionChange)
-    news.sort(key=lambda p: (p[0] is ConditionChange.RESOLVED, -p[1].condition.severity.rank, order.index(p[0])))
-    return Verdict(entries, tuple(news), min(moments, default=None))
+        updates = [(change, entry) for change, entry in updates if change is not ConditionChange.RESOLVED]
+    updates.sort(key=_update_priority)
+    return Verdict(entries, tuple(updates), min(check_times, default=None))
 
 
-_Step = tuple[LedgerEntry | None, ConditionChange | None, datetime | None]
+def _update_priority(update: tuple[ConditionChange, LedgerEntry]) -> tuple[bool, int, bool]:
+    """Return a sort key that puts the most important updates first, because chat services truncate long messages."""
+    change, entry = update
+    return change is ConditionChange.RESOLVED, -entry.condition.severity.rank, change is ConditionChange.REMINDER
 
 
-def _holds(before: LedgerEntry | None, condition: Finding, *, now: datetime, preferences: Preferences) -> _Step:
-    entry = replace(before or LedgerEntry(condition, since=now), condition=condition, gone_since=None)
+class _Step(NamedTuple):
+    """The result of evaluating one condition. `change` is None if there is nothing to report."""
+
+    entry: LedgerEntry | None
+    change: ConditionChange | None = None
+    next_check_at: datetime | None = None
+
+
+def _holds(previous: LedgerEntry | None, condition: Finding, *, now: datetime, preferences: Preferences) -> _Step:
+    entry = replace(previous or LedgerEntry(condition, since=now), condition=condition, gone_since=None)
     change = ConditionChange.RAISED
     repeat = preferences.repeat
     if entry.reported_at is None:
@@ -241,21 +270,21 @@ def _holds(before: LedgerEntry | None, condition: Finding, *, now: datetime, pre
     elif condition.severity.rank > entry.reported_severity.rank:
         due_at = now
     elif repeat is None:
-        return entry, None, None
+        return _Step(entry)
     else:
         change = ConditionChange.REMINDER
         due_at = entry.reported_at + repeat
     if now < due_at:
-        return entry, None, due_at
+        return _Step(entry, next_check_at=due_at)
     reported = replace(entry, reported_at=now, reported_severity=condition.severity)
-    return reported, change, now + repeat if repeat is not None else None
+    return _Step(reported, change, now + repeat if repeat is not None else None)
 
 
-def _is_gone(before: LedgerEntry, *, now: datetime, preferences: Preferences) -> _Step:
-    if before.reported_at is None:
-        return None, None, None
-    gone_since = before.gone_since or now
-    over_from = gone_since + preferences.settle
-    if now < over_from:
-        return replace(before, gone_since=gone_since), None, over_from
-    return before, ConditionChange.RESOLVED, None
+def _is_gone(previous: LedgerEntry, *, now: datetime, preferences: Preferences) -> _Step:
+    if previous.reported_at is None:
+        return _Step(entry=None)
+    cleared_at = previous.gone_since or now
+    resolves_at = cleared_at + preferences.settle
+    if now < resolves_at:
+        return _Step(replace(previous, gone_since=cleared_at), next_check_at=resolves_at)
+    return _Step(previous, ConditionChange.RESOLVED)

@@ -11,13 +11,13 @@ from etcd_dr.domain.recovery.candidate import Way
 
 
 class _Fields(BaseModel):
-    """Part of the resource, whose keys are in camel case."""
+    """Base class for the parts of an EtcdRecovery resource, which are serialized with camelCase keys."""
 
     model_config = ConfigDict(frozen=True, alias_generator=to_camel, validate_by_name=True, serialize_by_alias=True)
 
 
 class PlanWords(_Fields):
-    """The options of `etcd-dr recover plan`, by their names there."""
+    """The spec fields that correspond to the options of `etcd-dr recover plan`."""
 
     way: str | None = None
     member: str | None = None
@@ -37,7 +37,7 @@ class PlanWords(_Fields):
     @classmethod
     def _is_way(cls, text: str | None) -> str | None:
         if text is not None and text not in tuple(Way):
-            raise ValueError(f"must be one of: {', '.join(way for way in Way if way is not Way.NOTHING)}")
+            raise ValueError(f"must be one of: {', '.join(method for method in Way if method is not Way.NOTHING)}")
         return text
 
 
@@ -49,7 +49,7 @@ class RecoverySpec(PlanWords):
 
     @property
     def choice(self) -> dict[str, Any]:
-        """What chooses the plan."""
+        """The values of the fields that determine the recovery plan."""
         return {name: getattr(self, name) for name in PlanWords.model_fields}
 
 
@@ -110,7 +110,10 @@ class ShownReport(_Fields):
 
 
 class RecoveryAnswer(_Fields):
-    """What a status has beside phase, times, error and conditions. `held`: the set was held for `spec.hold`."""
+    """The status fields that are specific to an EtcdRecovery.
+
+    `held` is True if the operator has blocked the StatefulSet's pods from being scheduled because of `spec.hold`.
+    """
 
     next_step: str = ""
     held: bool = False
@@ -125,6 +128,6 @@ class RecoveryAnswer(_Fields):
     def replace(self, **changes: object) -> RecoveryAnswer:
         return self.model_copy(update=changes)
 
-    def having_seen(self, **words: object) -> RecoveryAnswer:
-        """Return the answer after which these words are no news."""
-        return self.replace(observed_spec=self.observed_spec.model_copy(update=words))
+    def having_seen(self, **spec_fields: object) -> RecoveryAnswer:
+        """Return a copy that records the given spec values as already processed."""
+        return self.replace(observed_spec=self.observed_spec.model_copy(update=spec_fields))

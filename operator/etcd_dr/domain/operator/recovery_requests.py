@@ -1,12 +1,14 @@
-"""An EtcdRecovery: a person's words in its spec, what the operator shows in its status, and what it does next.
+"""The state machine of an EtcdRecovery resource, and the functions that build its status.
 
-- Alone, the operator looks and plans. Everything else follows a word: `hold`, `approved`, `retry`, `abort`.
-- `approved` and `retry` count only when they are said after what they answer. The status keeps the spec as it was seen
-  then (`observed_spec`), so a manifest that has them from the start runs nothing and resumes nothing.
-- A recovery that was merely cut off goes on by itself. One that failed, or waits for something to be done by hand, stays as
-  it is, with its gates.
-- The journal tells how far a recovery is; the status only shows it.
-- Commands of `etcd-dr recover` in a next step become the `kubectl patch` that says the same.
+- The operator assesses and plans automatically. Every other action requires the user to set `hold`, `approved`, `retry`
+  or `abort` in the spec.
+- `approved` and `retry` take effect only if they change after the plan or failure that they refer to. The status
+  records their earlier values in `observed_spec`, so a resource that is created with these fields set cannot start or
+  resume a recovery.
+- An interrupted recovery resumes automatically. A recovery that failed or needs a manual step stays paused, with its
+  scheduling gates in place.
+- The journal is the source of truth for progress. The status only reflects it.
+- `etcd-dr recover` commands in hints are replaced with the equivalent `kubectl patch` commands.
 """
 
 from __future__ import annotations
@@ -46,25 +48,25 @@ from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 
 _PLAN_LIFE = timedelta(hours=1)
-"""What a plan loses was counted when it was made, and grows while a cluster serves."""
+"""A plan expires because the data loss that it predicts keeps growing while the cluster accepts writes."""
 _OF_ONE_OPTION = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
 _COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
 
 
 class Move(Enum):
-    """What the operator does next about one EtcdRecovery."""
+    """The operator's next action for an EtcdRecovery."""
 
     WAIT = auto()
     ASSESS = auto()
     EXPLAIN = auto()
-    """Say why `spec.approved` approves nothing."""
+    """Explain why `spec.approved` does not approve the current plan."""
     RUN = auto()
-    """Carry out what was approved, go on after a failure, or abort: a person has said so."""
+    """Start, retry or abort the recovery at the user's request."""
     CONTINUE = auto()
-    """It was under way, and its process is gone."""
+    """Resume a recovery whose process was interrupted."""
     RELEASE = auto()
     CLOSE = auto()
-    """Aborted before anything was begun."""
+    """Mark a recovery that never started as aborted."""
 
 
 def spec_of(request: Request) -> RecoverySpec:
@@ -76,60 +78,72 @@ def answer_of(request: Request) -> RecoveryAnswer:
 
 
 def next_move(request: Request) -> Move:
-    """Return what to do about a request that no thread works on. A spec that cannot be read says no word."""
+    """Return the next action for a request that is not being processed. The values in a malformed spec are ignored."""
     spec = spec_of(request)
-    answer = answer_of(request)
+    details = answer_of(request)
     phase = request.phase
-    seen = answer.observed_spec
-    is_read = not request.malformed
+    observed = details.observed_spec
+    is_valid = not request.malformed
     if request.is_going:
         return Move.WAIT
     if phase in (RequestPhase.RUNNING, RequestPhase.FAILED):
         is_running = phase is RequestPhase.RUNNING
-        if is_read and ((spec.abort and not seen.abort) or (spec.retry != seen.retry and not is_running)):
+        wants_abort = spec.abort and not observed.abort
+        wants_retry = spec.retry != observed.retry and not is_running
+        if is_valid and (wants_abort or wants_retry):
             return Move.RUN
         return Move.CONTINUE if is_running else Move.WAIT
-    if is_read and answer.held and not spec.hold:
+    if is_valid and details.held and not spec.hold:
         return Move.RELEASE
     if phase is not None and phase.is_final:
         return Move.WAIT
-    if not is_read:
+    if not is_valid:
         return Move.WAIT if request.failure and request.failure.message == request.malformed else Move.ASSESS
     if spec.abort:
         return Move.CLOSE
-    is_answered = phase in (RequestPhase.AWAITING_APPROVAL, RequestPhase.BLOCKED) and answer.next_step
-    if not is_answered or (spec.choice, spec.hold, spec.retry) != (seen.choice, seen.hold, seen.retry):
+    return _next_approval_action(request)
+
+
+def _next_approval_action(request: Request) -> Move:
+    """Return the next action for a valid request whose recovery has not started."""
+    spec = spec_of(request)
+    details = answer_of(request)
+    observed = details.observed_spec
+
+    is_assessed = request.phase in (RequestPhase.AWAITING_APPROVAL, RequestPhase.BLOCKED) and bool(details.next_step)
+    if not is_assessed or (spec.choice, spec.hold, spec.retry) != (observed.choice, observed.hold, observed.retry):
         return Move.ASSESS
-    is_said = answer.plan is not None and spec.approved != seen.approved
-    is_right = answer.plan is not None and spec.approved == answer.plan.digest
-    return Move.WAIT if not is_said else Move.RUN if is_right else Move.EXPLAIN
+    if details.plan is None or spec.approved == observed.approved:
+        return Move.WAIT
+    return Move.RUN if spec.approved == details.plan.digest else Move.EXPLAIN
 
 
 def why_outdated(request: Request, plan: Plan | None, *, now: datetime) -> str:
-    """Return why an approved plan, as it was kept, is not begun any more; empty: the last look decides."""
+    """Return the reason why an approved plan can no longer be started, or an empty string.
+
+    This function does not check the cluster's state, which is verified when the recovery starts.
+    """
     spec = spec_of(request)
-    seen = answer_of(request).observed_spec
-    if plan is None or str(plan.digest) != seen.approved:
+    observed = answer_of(request).observed_spec
+    if plan is None or str(plan.digest) != observed.approved:
         return "the approved plan is missing from the state directory"
-    if (spec.choice, spec.approved) != (seen.choice, seen.approved):
+    if (spec.choice, spec.approved) != (observed.choice, observed.approved):
         return "the spec was changed after the plan was approved"
-    return (
-        "the plan is more than an hour old and may underestimate the data loss"
-        if now - plan.made_at > _PLAN_LIFE
-        else ""
-    )
+    if now - plan.made_at > _PLAN_LIFE:
+        return "the plan is more than an hour old and may underestimate the data loss"
+    return ""
 
 
 def needs_word(entries: Sequence[JournalEntry]) -> JournalEntry | None:
-    """Return the entry at which a recovery failed, or stopped for a person; None where it was merely cut off."""
+    """Return the journal entry at which the recovery failed or paused for a manual step, or None if it did neither."""
     if entries and WatchedRecovery.of(entries, lock=None).state is WatchedState.FAILED:
-        return next(each for each in reversed(entries) if each.kind is EntryKind.FAILED)
+        return next(entry for entry in reversed(entries) if entry.kind is EntryKind.FAILED)
     return entries[-1] if entries and entries[-1].kind is EntryKind.STOPPED and entries[-1].step else None
 
 
-def patch_command(request: Request, words: Mapping[str, object]) -> str:
-    """Return the command that says these words; None takes one back."""
-    body = shlex.quote(json.dumps({"spec": words}, separators=(",", ":")))
+def patch_command(request: Request, spec_fields: Mapping[str, object]) -> str:
+    """Return the `kubectl patch` command that sets the given spec fields. A value of None removes the field."""
+    body = shlex.quote(json.dumps({"spec": spec_fields}, separators=(",", ":")))
     return f"kubectl -n {request.namespace} patch etcdrecovery {request.name} --type merge -p {body}"
 
 
@@ -138,86 +152,100 @@ def _retry_command(request: Request) -> str:
 
 
 def _choosing(request: Request, candidate: Candidate) -> str:
-    """Return the command that makes an option's plan: its flags as fields, in the place of those of another option."""
-    said = spec_of(request).model_dump(exclude_defaults=True)
-    words: dict[str, Any] = {key: None for key in _OF_ONE_OPTION if key in said}
+    """Return the `kubectl patch` command that selects a recovery candidate.
+
+    The patch converts the candidate's CLI flags to spec fields and clears the fields of any previous selection.
+    """
+    current_spec = spec_of(request).model_dump(exclude_defaults=True)
+    spec_fields: dict[str, Any] = {key: None for key in _OF_ONE_OPTION if key in current_spec}
     for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
         name = "way" if flag == "method" else flag.removeprefix("at-").replace("-", "_")
         if name in PlanWords.model_fields:
             key = to_camel(name)
             default = PlanWords.model_fields[name].default
             if default == ():
-                words[key] = [*(words.get(key, said.get(key)) or ()), *values]
+                spec_fields[key] = [*(spec_fields.get(key, current_spec.get(key)) or ()), *values]
+            elif not values:
+                spec_fields[key] = True
+            elif name == "revision":
+                spec_fields[key] = int(values[0])
             else:
-                words[key] = not values or (int(values[0]) if name == "revision" else values[0])
-    return patch_command(request, words) if words and candidate.command else ""
+                spec_fields[key] = values[0]
+    return patch_command(request, spec_fields) if spec_fields and candidate.command else ""
 
 
-def assessed(request: Request, found: Assessment, candidates: Sequence[Candidate]) -> dict[str, object]:
-    """Return the fields of an answer that show a look."""
-    assessment = ShownAssessment(
-        at=found.assessed_at,
-        quorum=found.quorum.value,
-        reason=found.reason,
-        warnings=tuple(filter(None, dict.fromkeys((*found.urgent, found.dispute, history_text(found))))),
+def assessed(request: Request, assessment: Assessment, candidates: Sequence[Candidate]) -> dict[str, object]:
+    """Return the status fields that report an assessment and the available recovery methods."""
+    assessment_status = ShownAssessment(
+        at=assessment.assessed_at,
+        quorum=assessment.quorum.value,
+        reason=assessment.reason,
+        warnings=tuple(filter(None, dict.fromkeys((*assessment.urgent, assessment.dispute, history_text(assessment))))),
         members=tuple(
-            ShownMember(name=m.name or m.node, verdict=m.verdict.value, revision=m.revision, evidence=m.evidence)
-            for m in found.members
+            ShownMember(
+                name=member.name or member.node,
+                verdict=member.verdict.value,
+                revision=member.revision,
+                evidence=member.evidence,
+            )
+            for member in assessment.members
         ),
-        notes=(*found.would_tell, *found.notes),
+        notes=(*assessment.would_tell, *assessment.notes),
     )
     options = tuple(
         ShownOption(
-            way=each.way.value,
-            summary=each.summary,
-            recommended=each.is_recommended,
-            loses=each.loss.text if each.is_possible else "",
-            not_possible=each.obstacle,
-            confirms=each.because,
-            by_hand=each.manual_steps,
-            choose=_choosing(request, each),
+            way=candidate.way.value,
+            summary=candidate.summary,
+            recommended=candidate.is_recommended,
+            loses=candidate.loss.text if candidate.is_possible else "",
+            not_possible=candidate.obstacle,
+            confirms=candidate.because,
+            by_hand=candidate.manual_steps,
+            choose=_choosing(request, candidate),
         )
-        for each in candidates
+        for candidate in candidates
     )
-    return {"assessment": assessment, "options": options}
+    return {"assessment": assessment_status, "options": options}
 
 
 def planned(plan: Plan) -> dict[str, object]:
-    """Return the fields of an answer that show a plan."""
+    """Return the status fields that describe a new plan."""
     chosen = plan.chosen
-    given_up = (f"discarded changes: {line}" for line in (chosen.given_up.lines if chosen.given_up else ()))
-    trusted = (f"snapshot {each} has no trusted signature" for each in plan.trusted_unsigned)
-    shown = ShownPlan(
+    discarded = (f"discarded changes: {line}" for line in (chosen.given_up.lines if chosen.given_up else ()))
+    trusted = (f"snapshot {snapshot_id} has no trusted signature" for snapshot_id in plan.trusted_unsigned)
+    plan_status = ShownPlan(
         digest=str(plan.digest),
         recovery_id=plan.recovery_id,
         made_at=plan.made_at,
         way=plan.way.value,
         summary=chosen.summary,
         loses=chosen.loss.text,
-        effects=tuple(f"{each.node}: {each.effect}" for each in chosen.effects),
-        notes=(*chosen.reasons, *given_up, *trusted),
+        effects=tuple(f"{effect.node}: {effect.effect}" for effect in chosen.effects),
+        notes=(*chosen.reasons, *discarded, *trusted),
         by_hand=chosen.manual_steps,
     )
-    return {"plan": shown, **progressed(plan, ())}
+    return {"plan": plan_status, **progressed(plan, ())}
 
 
 def progressed(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, object]:
-    """Return the fields of an answer that show how far a plan is."""
+    """Return the status fields that report the progress of a plan."""
     status = RecoveryStatus.of(plan, entries)
-    steps = tuple(ShownStep(title=s.title, state=s.state, node=s.node, seconds=s.seconds) for s in status.steps)
+    steps = tuple(
+        ShownStep(title=step.title, state=step.state, node=step.node, seconds=step.seconds) for step in status.steps
+    )
     return {"steps": steps, "progress": f"{status.done_count}/{len(steps)}"}
 
 
 def reported(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bool) -> ShownReport:
-    found = report.verification if is_finished else {}
+    verification = report.verification if is_finished else {}
     verified = (
-        f"HashKV {found.get('hash')} on {found.get('members')} "
-        f"{'member' if found.get('members') == 1 else 'members'} at revision {found.get('revision')}"
+        f"HashKV {verification.get('hash')} on {verification.get('members')} "
+        f"{'member' if verification.get('members') == 1 else 'members'} at revision {verification.get('revision')}"
     )
     return ShownReport(
         seconds=report.recovery_seconds,
         lost=(found_loss(report) or report.planned_loss.text) if is_finished else "",
-        verified=verified if found.get("hash") is not None else "",
+        verified=verified if verification.get("hash") is not None else "",
         still_out=report.still_out,
         set_aside=tuple(f"{node}: {path}" for node, path in sorted(report.set_aside.items())),
         afterwards=report.afterwards if is_finished else (),
@@ -225,41 +253,41 @@ def reported(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bo
     )
 
 
-def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool) -> RequestStatus:
-    """Return the status that offers the answer's plan, and says why `spec.approved` does not approve it."""
-    said = spec_of(request).approved
-    digest = answer.plan.digest if answer.plan else ""
+def awaiting_approval(request: Request, details: RecoveryAnswer, *, is_new: bool) -> RequestStatus:
+    """Return the status of a plan that awaits approval, with the reason why it is not approved yet."""
+    approved_digest = spec_of(request).approved
+    digest = details.plan.digest if details.plan else ""
     reason = "NotApproved"
     message = "the recovery does not start until spec.approved matches status.plan.digest"
-    if said and is_new:
+    if approved_digest and is_new:
         reason = "ApprovedBeforePlan"
         message = (
             "the existing approval is ignored because it was set before this plan was created. To approve "
             "this plan, set spec.approved to the current value of status.plan.digest"
         )
-    elif said:
+    elif approved_digest:
         reason = "OtherDigest"
-        message = f"spec.approved ({said}) does not match the full digest of this plan ({digest})"
+        message = f"spec.approved ({approved_digest}) does not match the full digest of this plan ({digest})"
     approve = hint(
         "Review status.plan, then approve the plan:", ShellCommand(patch_command(request, {"approved": digest}))
     )
-    answer = answer.having_seen(approved=said).replace(next_step=approve)
+    details = details.having_seen(approved=approved_digest).replace(next_step=approve)
     approval = Condition("Approved", holds=False, reason=reason, message=message)
-    return recovery_status(RequestPhase.AWAITING_APPROVAL, answer, approval=approval)
+    return recovery_status(RequestPhase.AWAITING_APPROVAL, details, approval=approval)
 
 
-def blocked(request: Request, answer: RecoveryAnswer, failure: Failure) -> RequestStatus:
-    """Return the status of a request that has no plan, and of which nothing was begun."""
-    again = hint("To run the assessment again, run:", ShellCommand(_retry_command(request)))
-    answer = answer.replace(plan=None, steps=(), progress="", next_step=hint(failure.next_step, again))
-    return recovery_status(RequestPhase.BLOCKED, answer, failure=replace(failure, next_step=""))
+def blocked(request: Request, details: RecoveryAnswer, failure: Failure) -> RequestStatus:
+    """Return the status of a recovery that cannot start because it has no usable plan."""
+    retry_hint = hint("To run the assessment again, run:", ShellCommand(_retry_command(request)))
+    details = details.replace(plan=None, steps=(), progress="", next_step=hint(failure.next_step, retry_hint))
+    return recovery_status(RequestPhase.BLOCKED, details, failure=replace(failure, next_step=""))
 
 
-def stopped(request: Request, answer: RecoveryAnswer, failure: Failure) -> RequestStatus:
-    """Return the status of a recovery that was begun, and does not go on without a word."""
+def stopped(request: Request, details: RecoveryAnswer, failure: Failure) -> RequestStatus:
+    """Return the status of a started recovery that is paused until the user retries or aborts it."""
     retry = _retry_command(request)
     abort = patch_command(request, {"abort": True})
-    is_aborting = answer.observed_spec.abort
+    is_aborting = details.observed_spec.abort
 
     def as_patch(part: str | ShellCommand) -> str | ShellCommand:
         match = _COMMAND.fullmatch(part.text) if isinstance(part, ShellCommand) else None
@@ -267,18 +295,18 @@ def stopped(request: Request, answer: RecoveryAnswer, failure: Failure) -> Reque
             return part
         return ShellCommand(abort if match[1] == "abort" and not is_aborting else retry)
 
-    told = hint(*map(as_patch, hint_parts(failure.next_step)))
-    if retry not in hint_commands(told):
-        told = hint(told, "To continue, run:", ShellCommand(retry))
+    next_step = hint(*map(as_patch, hint_parts(failure.next_step)))
+    if retry not in hint_commands(next_step):
+        next_step = hint(next_step, "To continue, run:", ShellCommand(retry))
         if not is_aborting:
-            told = hint(told, "To abort the recovery instead, run:", ShellCommand(abort))
-    answer = answer.having_seen(retry=spec_of(request).retry).replace(next_step=told)
-    status = recovery_status(RequestPhase.FAILED, answer, failure=replace(failure, next_step=""))
+            next_step = hint(next_step, "To abort the recovery instead, run:", ShellCommand(abort))
+    details = details.having_seen(retry=spec_of(request).retry).replace(next_step=next_step)
+    status = recovery_status(RequestPhase.FAILED, details, failure=replace(failure, next_step=""))
     return replace(status, claimed_by=request.claimed_by, started_at=request.started_at)
 
 
 def not_in_pods(cluster: str, *, at: datetime) -> RequestStatus:
-    """Return the refusal of a cluster whose etcd may be the one that this very API needs."""
+    """Return the status that rejects a recovery because the Kubernetes API may depend on the etcd cluster."""
     message = (
         f"the etcd-dr operator cannot recover cluster {cluster}, because control_plane.platform is not set to pods. "
         "On other platforms, the recovery could stop the Kubernetes API that etcd-dr itself needs"
@@ -295,32 +323,37 @@ def not_in_pods(cluster: str, *, at: datetime) -> RequestStatus:
         Condition("Accepted", holds=False, reason="NotInPods", message=message),
         Condition("Failed", holds=True, reason="NotInPods", message=message),
     )
-    answer = RecoveryAnswer(next_step=failure.next_step)
-    return RequestStatus(RequestPhase.REFUSED, conditions, finished_at=at, failure=failure, recovery=answer)
+    details = RecoveryAnswer(next_step=failure.next_step)
+    return RequestStatus(RequestPhase.REFUSED, conditions, finished_at=at, failure=failure, recovery=details)
 
 
 def recovery_status(
-    phase: RequestPhase, answer: RecoveryAnswer, *, failure: Failure | None = None, approval: Condition | None = None
+    phase: RequestPhase, details: RecoveryAnswer, *, failure: Failure | None = None, approval: Condition | None = None
 ) -> RequestStatus:
-    """Return a status with the conditions that follow from its phase: Accepted, Planned, Approved, Recovered, Failed."""
-    return RequestStatus(phase, tuple(_conditions(phase, answer, failure, approval)), failure=failure, recovery=answer)
+    """Build a status and derive its Accepted, Planned, Approved, Recovered and Failed conditions from the phase."""
+    return RequestStatus(
+        phase, tuple(_conditions(phase, details, failure, approval)), failure=failure, recovery=details
+    )
 
 
 def _conditions(
-    phase: RequestPhase, answer: RecoveryAnswer, failure: Failure | None, approval: Condition | None
+    phase: RequestPhase, details: RecoveryAnswer, failure: Failure | None, approval: Condition | None
 ) -> Iterator[Condition]:
-    plan = answer.plan
-    stands = f"the recovery is in phase {phase.value}"
-    reason, message = (reason_of(failure.code), failure.message) if failure else (phase.value, stands)
+    plan = details.plan
+    phase_message = f"the recovery is in phase {phase.value}"
+    reason = reason_of(failure.code) if failure else phase.value
+    message = failure.message if failure else phase_message
     yield Condition("Accepted", holds=True, reason="Admitted", message="the etcd cluster runs in pods")
     if plan is None:
         yield Condition("Planned", holds=False, reason=reason, message=message)
     else:
-        told = f"{plan.summary}. Data loss: {loss_label(plan.loses)}"
-        yield Condition("Planned", holds=True, reason=reason_of(plan.way), message=told)
+        summary = f"{plan.summary}. Data loss: {loss_label(plan.loses)}"
+        yield Condition("Planned", holds=True, reason=reason_of(plan.way), message=summary)
         yield approval or Condition(
             "Approved", holds=True, reason="Approved", message=f"plan {plan.digest} is approved"
         )
-    yield Condition("Recovered", holds=phase is RequestPhase.COMPLETED, reason=phase.value, message=stands)
-    has_failed = phase is RequestPhase.FAILED
-    yield Condition("Failed", has_failed, *((reason, message) if has_failed else (phase.value, stands)))
+    yield Condition("Recovered", holds=phase is RequestPhase.COMPLETED, reason=phase.value, message=phase_message)
+    if phase is RequestPhase.FAILED:
+        yield Condition("Failed", holds=True, reason=reason, message=message)
+    else:
+        yield Condition("Failed", holds=False, reason=phase.value, message=phase_message)

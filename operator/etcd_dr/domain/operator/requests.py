@@ -1,14 +1,14 @@
-"""A request for a snapshot, a drill or a recovery, left where the operator finds it, and its answer.
+"""Custom resources that request a snapshot, drill or recovery, and the rules for processing them.
 
-- A request is carried out once or not at all. It is claimed by a status that names the claiming process, written only
-  if it was not written since; `decide` says what to do with each request from what is seen of it.
-- Conditions of a snapshot are Accepted, Stored and Proven; of a drill Accepted and Passed. Both have Failed, so that
-  `kubectl wait --for=condition=Failed` ends as well as the other one.
-- A recovery is a dialogue, with rules of its own: domain/operator/recovery_requests.py.
-- A record is no request: it mirrors one snapshot of the store, and is made anew from there when it is lost. The newest
-  ones are shown, up to a limit (`plan_records`). One that was taken for a request is shown by the request while that
-  exists, whose answer follows the store: a later proof, a pin, or damage that was found. Records of what the store no
-  longer has are deleted.
+- A request runs at most once. A process claims it by writing its own name to the status, on the condition that the
+  resource has not changed since it was read.
+- A snapshot request has the conditions Accepted, Stored and Proven. A drill request has Accepted and Passed. Both also
+  have Failed, to support `kubectl wait --for=condition=Failed`.
+- Recoveries have their own rules in domain/operator/recovery_requests.py.
+- A *record* is an EtcdSnapshot that only mirrors a stored snapshot. The operator maintains records for the latest
+  snapshots, recreates missing records and deletes obsolete ones.
+- A requested snapshot gets no record while its request exists. Instead, the request's status is updated when the
+  snapshot is verified, pinned or found to be damaged.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 NO_CAUTION = "none"
 """An explicit value, because API servers up to 1.20 keep a status field that a later apply omits."""
 UID_LABEL = "request-uid"
-"""The label of a manifest that says for which request it was taken."""
+"""The manifest label that links a snapshot to the request that created it."""
 _MOST_CHECKS = 32
 _DETAIL_LIMIT = 400
 _WORDS = {True: "passed", False: "failed", None: "inconclusive"}
@@ -44,7 +44,7 @@ INTERRUPTED = Failure(
         "Then create the request again with a different name.",
     ),
 )
-_WRITTEN_WITHIN = timedelta(minutes=1)  # a record is written in two calls, and seen a moment later
+_WRITTEN_WITHIN = timedelta(minutes=1)  # creating a record takes two API calls, and the watch lags
 
 
 class RequestKind(StrEnum):
@@ -54,7 +54,10 @@ class RequestKind(StrEnum):
 
 
 class RequestPhase(StrEnum):
-    """`REFUSED`: it was never begun, because it cannot be done as it is. The last four are of recoveries."""
+    """The value of a request's `status.phase`.
+
+    `REFUSED` means that the request is invalid and was never started. The last four phases apply only to recoveries.
+    """
 
     PENDING = "Pending"
     RUNNING = "Running"
@@ -73,7 +76,7 @@ class RequestPhase(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """One statement about a request. `holds` None: not known. `reason` is one CamelCase word."""
+    """A Kubernetes status condition. `holds` is None for the status Unknown, and `reason` is a CamelCase identifier."""
 
     name: str
     holds: bool | None
@@ -83,7 +86,7 @@ class Condition:
 
 @dataclass(frozen=True, slots=True)
 class ProofLine:
-    """One proof or one check of a drill, in short."""
+    """A summary of one verification result or drill check."""
 
     name: str
     result: str
@@ -93,8 +96,10 @@ class ProofLine:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotAnswer:
-    """What a status says of a snapshot. `proven` is the highest level, `no`, `damaged` or `unsigned`;
-    sizes are bytes."""
+    """The status fields that describe a snapshot.
+
+    `proven` is the highest verification level, or one of `no`, `damaged` and `unsigned`.
+    """
 
     snapshot_id: str
     taken_at: datetime
@@ -111,7 +116,7 @@ class SnapshotAnswer:
 
 @dataclass(frozen=True, slots=True)
 class DrillAnswer:
-    """What a status says of a drill. Times are seconds; `rto_seconds` None: not every phase was run."""
+    """The status fields that describe a drill. `rto_seconds` is None if the drill did not run every phase."""
 
     snapshot_id: str
     result: str
@@ -122,7 +127,7 @@ class DrillAnswer:
 
 @dataclass(frozen=True, slots=True)
 class RequestStatus:
-    """The answer so far. `claimed_by` names the process that carries it out."""
+    """The status of a request. `claimed_by` identifies the process that runs the request."""
 
     phase: RequestPhase
     conditions: tuple[Condition, ...] = ()
@@ -136,8 +141,11 @@ class RequestStatus:
 
 @dataclass(frozen=True, slots=True)
 class RequestOrder:
-    """What is asked for. `name` empty: one is found for it. `selector` is what a drill names, empty for the default.
-    `ttl` None: as the operator has it."""
+    """The parameters of a request.
+
+    If `name` is empty, a name is generated. `selector` chooses the snapshot for a drill. An empty `selector` and a
+    `ttl` of None use the operator's defaults.
+    """
 
     kind: RequestKind
     cluster: str
@@ -150,9 +158,10 @@ class RequestOrder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request(RequestOrder):
-    """A request as it was last seen. `version` changes with every write; `uid` is this object's and no other's ever.
+    """A request as it was last read from the Kubernetes API.
 
-    `malformed` says what cannot be read in it. `is_going`: it was deleted, and waits for something.
+    `version` is the resource version, which changes with every write. `malformed` contains the parse error if the
+    resource is invalid. `is_terminating` is True while the deletion of the resource is pending.
     """
 
     uid: str
@@ -171,7 +180,7 @@ class Request(RequestOrder):
     is_going: bool = False
     malformed: str = ""
     seen: object = field(default=None, compare=False, repr=False)
-    """What else the adapter wants to remember of it, such as the times of its conditions."""
+    """Opaque data for the Kubernetes adapter, such as the transition times of the conditions."""
 
 
 class RequestAction(StrEnum):
@@ -184,7 +193,10 @@ class RequestAction(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What to do with a request, and for a refusal why. `SETTLE`: find out what became of another process's run."""
+    """The action to take for a request, with the reason if the request is rejected.
+
+    The action `SETTLE` determines the outcome of a request that another process claimed but did not finish.
+    """
 
     action: RequestAction
     reason: str = ""
@@ -197,25 +209,30 @@ _LEAVE = Decision(RequestAction.LEAVE)
 def decide(
     request: Request, *, now: datetime, clusters: Collection[str], me: str, held: Collection[str], ttl: timedelta
 ) -> Decision:
-    """Return what to do with a request; `me` is this very process, and `held` are the uids that it works on."""
+    """Decide how to handle a request.
+
+    `me` is the name of this process, and `active_uids` identifies the requests that it is already processing.
+    """
     if request.is_record or request.is_going or request.uid in held:
         return _LEAVE
     if request.phase is not None and request.phase.is_final:
-        due_at = due_to_go_at(request, ttl=ttl)
-        return Decision(RequestAction.REMOVE) if due_at is not None and due_at <= now else _LEAVE
-    # Claimed by us and not held: the answer to our claim was lost on the way, and nothing was begun.
+        expires_at = due_to_go_at(request, ttl=ttl)
+        return Decision(RequestAction.REMOVE) if expires_at is not None and expires_at <= now else _LEAVE
+    # If this process holds the claim, the response to the claim was lost and no work started, so the request can run.
     if request.phase is RequestPhase.RUNNING and request.claimed_by != me:
         return Decision(RequestAction.SETTLE)
     if request.malformed:
         return Decision(RequestAction.REFUSE, "InvalidSpec", request.malformed)
     if request.cluster not in clusters:
-        known = ", ".join(sorted(clusters))
-        return Decision(RequestAction.REFUSE, "UnknownCluster", f"unknown cluster; this operator manages: {known}")
+        cluster_names = ", ".join(sorted(clusters))
+        return Decision(
+            RequestAction.REFUSE, "UnknownCluster", f"unknown cluster; this operator manages: {cluster_names}"
+        )
     return Decision(RequestAction.RUN)
 
 
 def due_to_go_at(request: Request, *, ttl: timedelta) -> datetime | None:
-    """Return when a finished request has had its time; None while it is not finished, and for a record."""
+    """Return when a finished request's TTL expires, or None for an unfinished request or a record."""
     if request.is_record or request.phase is None or not request.phase.is_final or request.finished_at is None:
         return None
     return request.finished_at + (ttl if request.ttl is None else request.ttl)
@@ -223,7 +240,7 @@ def due_to_go_at(request: Request, *, ttl: timedelta) -> datetime | None:
 
 @dataclass(frozen=True, slots=True)
 class RecordChanges:
-    """Records to write, newest first, records to delete, and requests whose answer says less than is known by now."""
+    """The records to write (newest first), the records to delete, and the requests whose status is outdated."""
 
     to_put: tuple[Snapshot, ...] = ()
     to_delete: tuple[Request, ...] = ()
@@ -231,17 +248,22 @@ class RecordChanges:
 
 
 def plan_records(
-    catalogue: Catalogue, seen: Iterable[Request], *, store: str, limit: int, now: datetime
+    catalogue: Catalogue, resources: Iterable[Request], *, store: str, limit: int, now: datetime
 ) -> RecordChanges:
-    """Return what makes the records of the catalogue's cluster right; `seen` are requests and records of any."""
-    of_cluster = [each for each in seen if each.cluster == catalogue.cluster]
-    asking = {each.uid for each in of_cluster if not each.is_record}
-    newest = reversed(catalogue.everything[-limit:] if limit else ())
-    wanted = {str(each.id): each for each in newest if each.summary.labels.get(UID_LABEL) not in asking}
-    records = {_snapshot_id(each): each for each in of_cluster if each.is_record}
+    """Return the changes that synchronize a cluster's EtcdSnapshot resources with its catalog.
 
-    def stays(record: Request) -> bool:
-        """Whether its snapshot is wanted and no other record shows it. One that says nothing yet stays for a moment."""
+    Resources that belong to other clusters are ignored.
+    """
+    cluster_resources = [resource for resource in resources if resource.cluster == catalogue.cluster]
+    request_uids = {resource.uid for resource in cluster_resources if not resource.is_record}
+    newest = reversed(catalogue.everything[-limit:] if limit else ())
+    wanted = {
+        str(snapshot.id): snapshot for snapshot in newest if snapshot.summary.labels.get(UID_LABEL) not in request_uids
+    }
+    records = {_snapshot_id(resource): resource for resource in cluster_resources if resource.is_record}
+
+    def should_keep(record: Request) -> bool:
+        """Return whether the record is needed and is not a duplicate. A record without a status gets a grace period."""
         if record.answer is None:
             return now - record.created_at < _WRITTEN_WITHIN
         return _snapshot_id(record) in wanted and records[_snapshot_id(record)].uid == record.uid
@@ -253,14 +275,14 @@ def plan_records(
             if snapshot_id not in records
             or records[snapshot_id].answer != snapshot_answer(snapshot, store=store, catalogue=catalogue)
         ),
-        to_delete=tuple(each for each in of_cluster if each.is_record and not stays(each)),
-        to_refresh=tuple(_outdated(catalogue, of_cluster, store=store)),
+        to_delete=tuple(resource for resource in cluster_resources if resource.is_record and not should_keep(resource)),
+        to_refresh=tuple(_outdated(catalogue, cluster_resources, store=store)),
     )
 
 
 def _outdated(catalogue: Catalogue, requests: Iterable[Request], *, store: str) -> Iterator[tuple[Request, Snapshot]]:
-    """Yield completed requests whose snapshot has other proofs or another pin by now."""
-    by_id = {str(each.id): each for each in catalogue.everything}
+    """Yield each completed request whose status no longer matches its snapshot, together with that snapshot."""
+    by_id = {str(snapshot.id): snapshot for snapshot in catalogue.everything}
     for request in requests:
         if request.is_record or request.phase is not RequestPhase.COMPLETED:
             continue
@@ -279,14 +301,14 @@ def running(*, claimed_by: str, at: datetime) -> RequestStatus:
 
 
 def given_back(*, message: str) -> RequestStatus:
-    """Return the status of a request that was claimed and not carried out, so that another process takes it."""
+    """Return the status that releases a claimed request so that another process can retry it."""
     return RequestStatus(
         RequestPhase.PENDING, (Condition("Accepted", holds=None, reason="OperatorStopped", message=message),)
     )
 
 
 def refused(*, reason: str, message: str, at: datetime) -> RequestStatus:
-    """Return the status of a request that will never be begun."""
+    """Return the status that permanently rejects a request."""
     failure = Failure(
         "request.refused",
         message,
@@ -300,12 +322,12 @@ def refused(*, reason: str, message: str, at: datetime) -> RequestStatus:
 
 
 def failed(request: Request, failure: Failure, *, at: datetime) -> RequestStatus:
-    """Return the status of a request that was begun and came to nothing."""
+    """Return the status of a request that started and then failed."""
     reason = reason_of(failure.code)
-    result = "Stored" if request.kind is RequestKind.SNAPSHOT else "Passed"
+    condition_name = "Stored" if request.kind is RequestKind.SNAPSHOT else "Passed"
     conditions = (
         _admitted(request.claimed_by),
-        Condition(result, holds=False, reason=reason, message=failure.message),
+        Condition(condition_name, holds=False, reason=reason, message=failure.message),
         Condition("Failed", holds=True, reason=reason, message=failure.message),
     )
     return _ended(request, RequestPhase.FAILED, conditions, at=at, failure=failure)
@@ -314,14 +336,14 @@ def failed(request: Request, failure: Failure, *, at: datetime) -> RequestStatus
 def snapshot_completed(
     request: Request, snapshot: Snapshot, *, store: str, at: datetime, catalogue: Catalogue | None = None
 ) -> RequestStatus:
-    """Return the status of a request whose snapshot is in the store, proven or not."""
+    """Return the status of a request whose snapshot was stored, whether or not it passed verification."""
     conditions = (_admitted(request.claimed_by), *_stored_and_proven(snapshot, store=store), _not_failed())
-    answer = snapshot_answer(snapshot, store=store, catalogue=catalogue)
-    return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=answer)
+    result = snapshot_answer(snapshot, store=store, catalogue=catalogue)
+    return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=result)
 
 
 def recorded(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = None) -> RequestStatus:
-    """Return what a record says of a snapshot of the store."""
+    """Return the status of a record that mirrors a stored snapshot."""
     return RequestStatus(
         RequestPhase.COMPLETED,
         _stored_and_proven(snapshot, store=store),
@@ -340,18 +362,20 @@ def drill_completed(
     at: datetime,
     not_recorded: str | None = None,
 ) -> RequestStatus:
-    """Return the status of a drill that was run to its end, whatever it found. `not_recorded`: why
-    the store lacks it."""
+    """Return the status of a drill that ran to completion, whether or not it passed.
+
+    If the result could not be saved in the store, `not_recorded` gives the reason.
+    """
     passed = {ProofResult.PASSED: True, ProofResult.FAILED: False}.get(proof.result)
-    found = (
+    message = (
         f"the result could not be saved in the store ({not_recorded}): {proof.detail}" if not_recorded else proof.detail
     )
     conditions = (
         _admitted(request.claimed_by),
-        Condition("Passed", holds=passed, reason=proof.result.value.capitalize(), message=found[:_DETAIL_LIMIT]),
+        Condition("Passed", holds=passed, reason=proof.result.value.capitalize(), message=message[:_DETAIL_LIMIT]),
         _not_failed(),
     )
-    answer = DrillAnswer(
+    result = DrillAnswer(
         snapshot_id=str(snapshot.id),
         result=proof.result.value,
         rto_seconds=record.rto_seconds,
@@ -361,7 +385,7 @@ def drill_completed(
             for check in checks[:_MOST_CHECKS]
         ),
     )
-    return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=answer)
+    return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=result)
 
 
 def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = None) -> SnapshotAnswer:
@@ -378,8 +402,13 @@ def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | No
         proven=_proven_word(snapshot),
         is_pinned=snapshot.is_pinned,
         proofs=tuple(
-            ProofLine(proof.level.value, proof.result.value, _whole_seconds(proof.at), proof.detail[:_DETAIL_LIMIT])
-            for proof in sorted(newest.values(), key=lambda proof: proof.level.rank)
+            ProofLine(
+                verification.level.value,
+                verification.result.value,
+                _whole_seconds(verification.at),
+                verification.detail[:_DETAIL_LIMIT],
+            )
+            for verification in sorted(newest.values(), key=lambda verification: verification.level.rank)
         ),
         caution=caution.kind.value if caution is not None else NO_CAUTION,
     )
@@ -388,35 +417,38 @@ def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | No
 def _proven_word(snapshot: Snapshot) -> str:
     if not snapshot.vouching.is_enough:
         return "unsigned"
-    return "damaged" if snapshot.is_damaged else (snapshot.level.value if snapshot.level else "no")
+    if snapshot.is_damaged:
+        return "damaged"
+    return snapshot.level.value if snapshot.level else "no"
 
 
 def reason_of(code: str) -> str:
-    """Return an error's code as the one word that a condition wants: `etcd.no_usable_member` is EtcdNoUsableMember."""
+    """Convert an error code to a condition reason, such as `etcd.no_usable_member` to `EtcdNoUsableMember`."""
     return "".join(part.capitalize() for part in code.replace(".", "_").split("_"))
 
 
 def _stored_and_proven(snapshot: Snapshot, *, store: str) -> tuple[Condition, Condition]:
     level = snapshot.level
     if not snapshot.vouching.is_enough:
-        told = f"the snapshot has no trusted signature: {snapshot.vouching.summary}"
-        proven = Condition("Proven", holds=False, reason="NotVouchedFor", message=told[:_DETAIL_LIMIT])
+        message = f"the snapshot has no trusted signature: {snapshot.vouching.summary}"
+        verified = Condition("Proven", holds=False, reason="NotVouchedFor", message=message[:_DETAIL_LIMIT])
     elif snapshot.is_proven and level is not None:
-        proven = Condition(
+        verified = Condition(
             "Proven", holds=True, reason=level.value.capitalize(), message=f"verification level: {level.value}"
         )
     elif snapshot.is_damaged:
-        proven = Condition("Proven", holds=False, reason="Damaged", message=snapshot.damage[:_DETAIL_LIMIT])
+        verified = Condition("Proven", holds=False, reason="Damaged", message=snapshot.damage[:_DETAIL_LIMIT])
     else:
-        proven = Condition(
+        verified = Condition(
             "Proven",
             holds=False,
             reason="NotProven",
             message="the integrity of the stored snapshot has not been verified",
         )
-    return Condition(
+    stored = Condition(
         "Stored", holds=True, reason="Committed", message=f"snapshot {snapshot.id} was saved to store {store}"
-    ), proven
+    )
+    return stored, verified
 
 
 def _admitted(by: str) -> Condition:
@@ -439,6 +471,6 @@ def _ended(
     return RequestStatus(phase, conditions, request.claimed_by, request.started_at, at, answer, failure)
 
 
-def _whole_seconds(moment: datetime) -> datetime:
-    """Return the moment as the API keeps it, so that what is shown can be compared with what should be."""
-    return moment.astimezone(UTC).replace(microsecond=0)
+def _whole_seconds(timestamp: datetime) -> datetime:
+    """Truncate a timestamp to the precision of the Kubernetes API, so that it equals the value that is read back."""
+    return timestamp.astimezone(UTC).replace(microsecond=0)
