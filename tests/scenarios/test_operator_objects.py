@@ -8,7 +8,7 @@ import pytest
 
 from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
 from etcd_dr.errors import Cancelled
-from etcd_dr.operator.snapshots import ObjectCount
+from etcd_dr.operator.object_counts import ObjectCount
 from etcd_dr.workflows.snapshots.removal import unpin_snapshot
 from fakes.etcd_database import EtcdDatabase
 from fakes.objects import entry

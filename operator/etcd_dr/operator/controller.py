@@ -11,40 +11,36 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from threading import Lock
 
 from etcd_dr.adapters.context import steady_seconds
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.config import Config, Target
-from etcd_dr.config.cluster import WatchSection
-from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.health.upgrade_survey import SurveyedMember
-from etcd_dr.domain.members.cluster_view import ListedMember
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.schedule import choose_for_reverification
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.upgrades.report import UpgradeReport, survey_next_minor
-from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, ObjectMissing, StoreError
+from etcd_dr.errors import ObjectMissing, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.changes import ChangeRecording
-from etcd_dr.operator.jobs import held, log_failure
+from etcd_dr.operator.drills import need_recorded
+from etcd_dr.operator.external_backups import WatchRuns
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
-from etcd_dr.operator.snapshots import TAKEN_BY, Occasion, SnapshotRuns, need_recorded
+from etcd_dr.operator.snapshots import Occasion, SnapshotRuns
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.operator.store_check import StoreCheck
 from etcd_dr.operator.tripwire import TripwireRuns
+from etcd_dr.operator.upgrade_readiness import OutlookRuns
 from etcd_dr.operator.upkeep import UpkeepRuns
-from etcd_dr.ports.context import Context, raise_if_cancelled
+from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.operator import Leadership, Term
 from etcd_dr.wiring import layout_of, open_store, with_watched_files
 from etcd_dr.wiring.members import connect_etcd, health_watch, key_counter, look_at_nodes, tripwire_terms
-from etcd_dr.wiring.toolset import ConfiguredToolset, watch_order
+from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.wiring.upkeep import upkeep_ports
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.compare import ChangeDigests
@@ -63,17 +59,9 @@ from etcd_dr.workflows.snapshots.removal import pin_snapshot
 from etcd_dr.workflows.snapshots.retention import sweep_uploads
 from etcd_dr.workflows.snapshots.slots import SlotArbiter, sweep_claims
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
-from etcd_dr.workflows.upgrades.survey import from_outside, of_row
-from etcd_dr.workflows.watched.look import WatchOrder, watch_files
 from etcd_dr.workflows.watched.store import WatchedFiles
 
-_FILES_AT_ONCE = 5
 _NODES_SECONDS = 60.0
-_READ_EVERY = timedelta(hours=6)
-_REST_AFTER_READING = timedelta(hours=1)  # limits inspections while a member is crash-looping
-_NOT_YET = "the member's node has not been inspected yet"
-_NOT_TOLD = "the inspection of the member's node returned no result"
-_STARTED_SINCE = "the member was restarted after its node was inspected"
 
 
 class ClusterController:
@@ -199,146 +187,6 @@ class ClusterController:
             outcome = verify_snapshot(snapshot, up_to=level, ports=ports)
         scope.count("verification", result="damaged" if outcome.is_damaged else "sound")
         need_recorded(outcome)
-
-
-class WatchRuns:
-    """Scans the backups that an external tool writes. The job does nothing if `files` is None.
-
-    Files are read in batches, newest first. The catalog is reloaded after each batch, so results appear while older
-    files are still being read.
-    """
-
-    def __init__(self, scope: ClusterScope, files: WatchedFiles | None, runs: SnapshotRuns) -> None:
-        self._scope = scope
-        self._runs = runs
-        self._files = files
-        self._looking = Lock()
-
-    def look(self) -> None:
-        """Read all new backup files, unless a scan is already running."""
-        with held(self._looking) as acquired:
-            if acquired:
-                self._look()
-
-    def _look(self) -> None:
-        scope = self._scope
-        files = self._files
-        section = self._scope.target.watch
-        if files is None or section is None:
-            return
-        has_new_files = False
-        with scope.term() as term:
-            if term is None:
-                return
-            with scope.job("watch"):
-                has_more_files = True
-                while has_more_files:
-                    raise_if_cancelled(term.cancellation)
-                    options = self._order(section)
-                    outcome = watch_files(options, files, ports=scope.tools(term.cancellation))
-                    has_more_files = outcome.is_behind
-                    scope.read_catalogue()
-                    has_new_files = has_new_files or outcome.read > 0
-            schedule = drill_schedule(scope.target, cluster=scope.cluster)
-            if has_new_files and schedule is not None:
-                with scope.job("drill"):  # run the first drill as soon as there is a backup to test
-                    self._runs.drill_if_due(schedule, term)
-
-    def _order(self, section: WatchSection) -> WatchOrder:
-        """Build the scan options. If the token file is unreadable, log a warning and continue without it."""
-        scope = self._scope
-        build_options = partial(watch_order, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_AT_ONCE)
-        try:
-            return build_options(scope.target)
-        except FileUnreadable as error:
-            log_failure(scope.context.events, "watch.token_unread", error, level="warning", **scope.labels)
-            return build_options(scope.target.replace(watch=section.model_copy(update={"token_file": None})))
-
-
-class OutlookRuns:
-    """Evaluates whether a cluster is ready for the next minor version of etcd. This class is thread-safe.
-
-    The report is updated after each health check. If node access is configured, a separate job inspects the nodes every
-    six hours and after a member restarts, since a restart can invalidate the results. An inaccessible node is only a
-    warning, because the operator's pod often has the configuration but not the credentials.
-    """
-
-    def __init__(self, scope: ClusterScope) -> None:
-        self._scope = scope
-        self._nodes = NodesRead(why_not=_NOT_YET if scope.read_nodes is not None else "")
-
-    def judge(self) -> None:
-        """Update the report from the last health check, the latest snapshot and the last node inspection."""
-        scope = self._scope
-        nodes = self._nodes
-        observation = self._scope.watch.last_round
-        if observation is None:
-            return
-        catalogue = scope.state.catalogue
-        survey = survey_next_minor(
-            observation,
-            [_surveyed(row, nodes) for row in observation.view.listed],
-            newest=catalogue.newest.manifest if catalogue is not None and catalogue.newest is not None else None,
-            nodes_read_at=nodes.at,
-        )
-        scope.update(outlook=UpgradeReport.outlook(survey, cluster=scope.cluster) if survey is not None else None)
-
-    def read_nodes(self) -> None:
-        """Inspect all nodes and update the report, if an inspection is due."""
-        scope = self._scope
-        observation = self._scope.watch.last_round
-        if (
-            scope.read_nodes is None
-            or observation is None
-            or not observation.view.listed
-            or not self._is_due(observation)
-        ):
-            return
-        with scope.job("nodes"):
-            at = scope.now()
-            try:
-                self._nodes = NodesRead(at, scope.read_nodes(observation), _NOT_TOLD)
-            except Cancelled:
-                raise
-            except EtcdDrError as error:
-                self._nodes = NodesRead(at, why_not=error.message)
-                log_failure(scope.context.events, "nodes.unread", error, level="warning", **scope.labels)
-            self.judge()
-
-    def _is_due(self, observation: ClusterRound) -> bool:
-        read_at = self._nodes.at
-        if read_at is None:
-            return True
-        age = self._scope.now() - read_at
-        if not timedelta(0) <= age < _READ_EVERY:
-            return True
-        return age >= _REST_AFTER_READING and any(_was_started(row, since=read_at) for row in observation.view.listed)
-
-
-@dataclass(frozen=True, slots=True)
-class NodesRead:
-    """The results of inspecting all nodes.
-
-    `missing_reason` explains why a member has no result. It is empty if node access is not configured.
-    """
-
-    at: datetime | None = None
-    by_member: Mapping[int, SurveyedMember] = field(default_factory=dict)
-    why_not: str = ""
-
-
-def _surveyed(row: ListedMember, nodes: NodesRead) -> SurveyedMember:
-    """Describe a member, including the results from its node unless the member has restarted since the inspection."""
-    node = nodes.by_member.get(row.member.id)
-    if node is not None and nodes.at is not None and _was_started(row, since=nodes.at):
-        return from_outside(row, _STARTED_SINCE)
-    return of_row(row, node) if node is not None else from_outside(row, nodes.why_not)
-
-
-def _was_started(row: ListedMember, *, since: datetime) -> bool:
-    metrics = row.seen.http.metrics.value if row.seen is not None else None
-    started_at = metrics.process_started_at if metrics is not None else None
-    return started_at is not None and started_at > since.timestamp()
 
 
 def make_controllers(

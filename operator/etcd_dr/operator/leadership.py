@@ -32,7 +32,8 @@ from etcd_dr.domain.operator.leadership import (
 )
 from etcd_dr.domain.text import count
 from etcd_dr.errors import ApiUnreachable, KubernetesError, ResourceConflict
-from etcd_dr.operator.jobs import Loop, log_failure
+from etcd_dr.operator.jobs import Loop
+from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.operator import Leadership, LeadershipMode, LeadershipStatus, Leases, Term

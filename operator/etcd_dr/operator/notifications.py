@@ -27,7 +27,8 @@ from etcd_dr.domain.operator.notifications import (
     runbook_page,
 )
 from etcd_dr.errors import Cancelled, EtcdDrError
-from etcd_dr.operator.jobs import Loop, error_fields, log_failure
+from etcd_dr.operator.jobs import Loop
+from etcd_dr.operator.logs import error_fields, log_failure
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Context, EventSink

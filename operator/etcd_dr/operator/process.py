@@ -48,11 +48,12 @@ from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.errors import ConfigError, Failure
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.controller import ClusterController, first_state, make_controllers
-from etcd_dr.operator.jobs import CronSlotTrigger, JobScheduler, SteadyTrigger, library_logs_as_events
 from etcd_dr.operator.leadership import leadership_lines, make_leadership
+from etcd_dr.operator.logs import library_logs_as_events
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import make_notification_sender, may_notify
 from etcd_dr.operator.requests import RequestController, make_request_parts
+from etcd_dr.operator.scheduler import CronSlotTrigger, JobScheduler, SteadyTrigger
 from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.operator.store_check import CHECK_INTERVAL, describe_problem, find_snapshot_problem

@@ -65,7 +65,8 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.jobs import Loop, as_ours, error_fields, log_failure
+from etcd_dr.operator.jobs import Loop
+from etcd_dr.operator.logs import as_ours, error_fields, log_failure
 from etcd_dr.operator.requests import RequestParts, RequestWatch
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_target_store

@@ -56,8 +56,9 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import hint
 from etcd_dr.operator.controller import ClusterController
-from etcd_dr.operator.jobs import Loop, as_ours, error_fields, log_failure
+from etcd_dr.operator.jobs import Loop
 from etcd_dr.operator.leadership import replica_name
+from etcd_dr.operator.logs import as_ours, error_fields, log_failure
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.snapshots import Occasion
 from etcd_dr.operator.status import ClusterState, StatusBoard

@@ -26,7 +26,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import Cancelled, Failure, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.jobs import Loop, as_ours, log_failure
+from etcd_dr.operator.jobs import Loop
+from etcd_dr.operator.logs import as_ours, log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import Occasion, SnapshotRuns
 from etcd_dr.ports.operator import Term

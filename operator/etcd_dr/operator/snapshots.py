@@ -16,20 +16,15 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from itertools import islice
 from math import inf
 from pathlib import Path
 from typing import TypeVar
 
-from etcd_dr.boltdb import open_versions
-from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.objects.inventory import Counts, SnapshotObjects, count_objects, hit_hardest, lost_by_namespace
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
@@ -37,7 +32,6 @@ from etcd_dr.domain.snapshots.schedule import CronSchedule, DueRun, drill_is_due
 from etcd_dr.domain.snapshots.selection import parse_selector, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import exact_time_document
-from etcd_dr.domain.usage import UsageTable
 from etcd_dr.errors import (
     Busy,
     Cancelled,
@@ -45,24 +39,20 @@ from etcd_dr.errors import (
     Failure,
     IdentityMissing,
     LocalStorageFull,
-    SnapshotDamaged,
-    StoreDenied,
     StoreError,
     StoreFull,
 )
-from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.jobs import held, log_failure
+from etcd_dr.operator.drills import DrillRuns, need_recorded, opens
+from etcd_dr.operator.jobs import held
+from etcd_dr.operator.object_counts import ObjectCount
 from etcd_dr.operator.scope import ClusterScope
-from etcd_dr.ports.context import Context, raise_if_cancelled
-from etcd_dr.ports.machine import ScratchDirectories
+from etcd_dr.ports.context import raise_if_cancelled
 from etcd_dr.ports.operator import LeadershipMode, Term
-from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
-from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
+from etcd_dr.workflows.snapshots.drill import DrillOutcome
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome, add_how_to_make_room, apply_retention, sweep_uploads
 from etcd_dr.workflows.snapshots.slots import Entered, SlotArbiter, Waiting
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
-from etcd_dr.workflows.snapshots.verify import VerifyOutcome
 
 TAKEN_BY = "etcd-dr operator"
 _LET_THE_LAST_LEADER_GO_FIRST = timedelta(seconds=15)
@@ -76,11 +66,8 @@ _ROOM_AGAIN_SECONDS = 55.0
 _MORE_ROOM_AGAIN_SECONDS = 24 * 3600.0
 _GRACE_WHERE_FULL = timedelta(hours=1)
 """The shorter grace period for incomplete uploads that applies when the store is full."""
-_MOST_CHANGES = 50_000  # about 2 s of work; a rarely compacted database has more changes
-_RECORDS_AT_ONCE = 5000
 
 Written = TypeVar("Written")
-Record = TypeVar("Record")
 
 
 @dataclass(frozen=True, slots=True)
@@ -502,129 +489,3 @@ class SnapshotRuns:
         with suppress(OSError):
             return Path(error.subject).stat().st_dev == section.path.stat().st_dev
         return False
-
-
-class _PlaintextCopy:
-    """An unencrypted copy of a new snapshot in a scratch directory. `path` is set after `keep` is called."""
-
-    path: Path
-
-    def __init__(self, directories: ScratchDirectories, directory: Path) -> None:
-        self._directories = directories
-        self._directory = directory
-
-    def keep(self, source: Path) -> None:
-        self.path = self._directories.add_file(self._directory, source)
-
-
-class DrillRuns:
-    """Runs the restore drills of one cluster. This class is thread-safe, and errors from `drill_restore` propagate."""
-
-    def __init__(self, scope: ClusterScope) -> None:
-        self._scope = scope
-
-    def run_any(self, catalogue: Catalogue, newest: Snapshot, ports: Toolset) -> None:
-        """Test a restore to a point in time between the last two snapshots if possible, or else a restore of `newest`.
-
-        Raises SnapshotDamaged if the change log cannot be replayed.
-        """
-        outcome = self._run_moment(catalogue, ports) or self.run(newest, ports)
-        need_recorded(outcome)
-        if (failed := outcome.failed_moment) is not None:
-            raise SnapshotDamaged(
-                f"cannot restore revision {failed.revision} from the change log: {failed.detail}",
-                subject=f"change log after snapshot {outcome.snapshot.id}",
-                next_step=hint(
-                    "The snapshots are not affected. To repeat the drill, run:",
-                    ShellCommand(f"etcd-dr drill run --at-revision {failed.revision}"),
-                ),
-            )
-
-    def run(
-        self, snapshot: Snapshot, ports: Toolset, *, copy: Path | None = None, moment: MomentToDrill | None = None
-    ) -> DrillOutcome:
-        """Run a drill of a stored snapshot, or of its unencrypted `copy` if given, and count the result."""
-        target = self._scope.target
-        outcome = drill_restore(
-            snapshot, ports=ports, settings=target.drill, objective=target.objectives.rto, scratch=copy, moment=moment
-        )
-        self._scope.count("drill", result=outcome.proof.result.value)
-        return outcome
-
-    @contextmanager
-    def keeping_copy(self, ports: Toolset) -> Iterator[_PlaintextCopy]:
-        """Provide scratch space for an unencrypted copy of the next snapshot, and delete the copy on exit."""
-        catalogue = self._scope.state.catalogue
-        newest = catalogue.newest if catalogue else None
-        size_bytes = newest.summary.database_bytes if newest else 0
-        with ports.directories.open(expected_bytes=size_bytes) as directory:
-            yield _PlaintextCopy(ports.directories, directory)
-
-    def _run_moment(self, catalogue: Catalogue, ports: Toolset) -> DrillOutcome | None:
-        """Test a random restore point between the last two snapshots, or return None if the change log has none."""
-        log = self._scope.state.changes
-        rng = random.Random(ports.context.tokens.token())  # noqa: S311 - not used for security
-        selection = moment_by_chance(catalogue, log, rng) if log is not None else None
-        return self.run(selection.moment.snapshot, ports, moment=selection) if selection is not None else None
-
-
-def opens(ports: Toolset, snapshot: Snapshot) -> bool:
-    """Return whether the snapshot is unencrypted or the operator has a private key."""
-    return not snapshot.summary.is_encrypted or ports.decoder.has_identities
-
-
-def need_recorded(outcome: DrillOutcome | VerifyOutcome) -> None:
-    """Raise StoreError if the result could not be saved, because the next run would then repeat the work.
-
-    A permission error is ignored, on the assumption that read-only credentials are intentional.
-    """
-    if outcome.refusal is not None and not isinstance(outcome.refusal, StoreDenied):
-        raise outcome.refusal
-
-
-class ObjectCount:
-    """Counts the Kubernetes objects in a snapshot's unencrypted file while the snapshot is uploaded.
-
-    Counting takes about 1 s of CPU time per 300 MB. A failure is logged and does not affect the snapshot.
-
-    The counts are kept only in memory, because they reveal namespace names that the encrypted snapshot protects. After
-    a restart, a comparison is therefore not possible until the second snapshot. Until then, the most affected
-    namespaces are derived from the deletions in the snapshot's own history.
-    """
-
-    def __init__(self, scope: ClusterScope, context: Context) -> None:
-        self._scope = scope
-        self._context = context
-        self._counts: Counts | None = None
-        self._hit_hardest: tuple[str, ...] = ()
-
-    def look_into(self, plain: Path) -> None:
-        """Count the objects in the file, replacing the counts of any earlier attempt. Only Cancelled is raised."""
-        self._counts = None
-        self._hit_hardest = ()
-        earlier = self._scope.state.objects
-        try:
-            with open_versions(plain) as versions:
-                counts = count_objects(self._until_cancelled(versions.live()))
-                if earlier is None or earlier.counts is None:
-                    changes = islice(self._until_cancelled(versions.changes()), _MOST_CHANGES)
-                    self._hit_hardest = hit_hardest(
-                        lost_by_namespace(changes, prefixes={group.prefix for group in counts})
-                    )
-            self._counts = counts
-        except Cancelled:
-            raise
-        except Exception as error:  # noqa: BLE001 - counting must not fail the snapshot
-            log_failure(self._context.events, "objects.not_counted", error, level="warning", **self._scope.labels)
-
-    def publish(self, snapshot: Snapshot, usage: UsageTable | None) -> None:
-        """Publish the counts on the status board after the snapshot is committed."""
-        counted = SnapshotObjects(
-            str(snapshot.id), snapshot.taken_at, self._counts, hit_hardest=self._hit_hardest, usage=usage
-        )
-        self._scope.update(objects=counted.compared_with(self._scope.state.objects))
-
-    def _until_cancelled(self, records: Iterator[Record]) -> Iterator[Record]:
-        while batch := list(islice(records, _RECORDS_AT_ONCE)):
-            self._context.raise_if_cancelled()
-            yield from batch

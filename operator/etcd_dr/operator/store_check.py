@@ -21,7 +21,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.text import moment
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, ManifestInvalid, StoreDenied, StoreFull, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.jobs import as_ours, log_failure
+from etcd_dr.operator.logs import as_ours, log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import ClusterState
 from etcd_dr.workflows.clusters import read_marker

@@ -16,7 +16,8 @@ from apscheduler.triggers.base import BaseTrigger
 from apscheduler.triggers.date import DateTrigger
 
 from etcd_dr.adapters.context import EventLog
-from etcd_dr.operator.jobs import JobScheduler, SteadyTrigger, library_logs_as_events
+from etcd_dr.operator.logs import library_logs_as_events
+from etcd_dr.operator.scheduler import JobScheduler, SteadyTrigger
 from fakes.clock import MORNING, FakeClock
 from fakes.events import RecordingEvents
 from fakes.until import until

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run, retry_delay
-from etcd_dr.operator.jobs import CronSlotTrigger, SteadyTrigger
+from etcd_dr.operator.scheduler import CronSlotTrigger, SteadyTrigger
 from fakes.catalogue import moment
 from rows import rows
 

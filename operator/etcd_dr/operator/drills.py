@@ -1,0 +1,102 @@
+"""Restore drills that the operator runs on a schedule or on request."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.errors import SnapshotDamaged, StoreDenied
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.ports.machine import ScratchDirectories
+from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
+from etcd_dr.workflows.snapshots.verify import VerifyOutcome
+
+
+class _PlaintextCopy:
+    """An unencrypted copy of a new snapshot in a scratch directory. `path` is set after `keep` is called."""
+
+    path: Path
+
+    def __init__(self, directories: ScratchDirectories, directory: Path) -> None:
+        self._directories = directories
+        self._directory = directory
+
+    def keep(self, source: Path) -> None:
+        self.path = self._directories.add_file(self._directory, source)
+
+
+class DrillRuns:
+    """Runs the restore drills of one cluster. This class is thread-safe, and errors from `drill_restore` propagate."""
+
+    def __init__(self, scope: ClusterScope) -> None:
+        self._scope = scope
+
+    def run_any(self, catalogue: Catalogue, newest: Snapshot, ports: ConfiguredToolset) -> None:
+        """Test a restore to a point in time between the last two snapshots if possible, or else a restore of `newest`.
+
+        Raises SnapshotDamaged if the change log cannot be replayed.
+        """
+        outcome = self._run_moment(catalogue, ports) or self.run(newest, ports)
+        need_recorded(outcome)
+        if (failed := outcome.failed_moment) is not None:
+            raise SnapshotDamaged(
+                f"cannot restore revision {failed.revision} from the change log: {failed.detail}",
+                subject=f"change log after snapshot {outcome.snapshot.id}",
+                next_step=hint(
+                    "The snapshots are not affected. To repeat the drill, run:",
+                    ShellCommand(f"etcd-dr drill run --at-revision {failed.revision}"),
+                ),
+            )
+
+    def run(
+        self,
+        snapshot: Snapshot,
+        ports: ConfiguredToolset,
+        *,
+        copy: Path | None = None,
+        moment: MomentToDrill | None = None,
+    ) -> DrillOutcome:
+        """Run a drill of a stored snapshot, or of its unencrypted `copy` if given, and count the result."""
+        target = self._scope.target
+        outcome = drill_restore(
+            snapshot, ports=ports, settings=target.drill, objective=target.objectives.rto, scratch=copy, moment=moment
+        )
+        self._scope.count("drill", result=outcome.proof.result.value)
+        return outcome
+
+    @contextmanager
+    def keeping_copy(self, ports: ConfiguredToolset) -> Iterator[_PlaintextCopy]:
+        """Provide scratch space for an unencrypted copy of the next snapshot, and delete the copy on exit."""
+        catalogue = self._scope.state.catalogue
+        newest = catalogue.newest if catalogue else None
+        size_bytes = newest.summary.database_bytes if newest else 0
+        with ports.directories.open(expected_bytes=size_bytes) as directory:
+            yield _PlaintextCopy(ports.directories, directory)
+
+    def _run_moment(self, catalogue: Catalogue, ports: ConfiguredToolset) -> DrillOutcome | None:
+        """Test a random restore point between the last two snapshots, or return None if the change log has none."""
+        log = self._scope.state.changes
+        rng = random.Random(ports.context.tokens.token())  # noqa: S311 - not used for security
+        selection = moment_by_chance(catalogue, log, rng) if log is not None else None
+        return self.run(selection.moment.snapshot, ports, moment=selection) if selection is not None else None
+
+
+def opens(ports: ConfiguredToolset, snapshot: Snapshot) -> bool:
+    """Return whether the snapshot is unencrypted or the operator has a private key."""
+    return not snapshot.summary.is_encrypted or ports.decoder.has_identities
+
+
+def need_recorded(outcome: DrillOutcome | VerifyOutcome) -> None:
+    """Raise StoreError if the result could not be saved, because the next run would then repeat the work.
+
+    A permission error is ignored, on the assumption that read-only credentials are intentional.
+    """
+    if outcome.refusal is not None and not isinstance(outcome.refusal, StoreDenied):
+        raise outcome.refusal

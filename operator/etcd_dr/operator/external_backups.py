@@ -1,0 +1,74 @@
+"""The job that monitors backups written by an external tool."""
+
+from __future__ import annotations
+
+from functools import partial
+from threading import Lock
+
+from etcd_dr.config.cluster import WatchSection
+from etcd_dr.errors import FileUnreadable
+from etcd_dr.operator.jobs import held
+from etcd_dr.operator.logs import log_failure
+from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.snapshots import TAKEN_BY, SnapshotRuns
+from etcd_dr.ports.context import raise_if_cancelled
+from etcd_dr.wiring.toolset import watch_order
+from etcd_dr.workflows.readiness.terms import drill_schedule
+from etcd_dr.workflows.watched.look import WatchOrder, watch_files
+from etcd_dr.workflows.watched.store import WatchedFiles
+
+_FILES_AT_ONCE = 5
+
+
+class WatchRuns:
+    """Scans the backups that an external tool writes. The job does nothing if `files` is None.
+
+    Files are read in batches, newest first. The catalog is reloaded after each batch, so results appear while older
+    files are still being read.
+    """
+
+    def __init__(self, scope: ClusterScope, files: WatchedFiles | None, runs: SnapshotRuns) -> None:
+        self._scope = scope
+        self._runs = runs
+        self._files = files
+        self._looking = Lock()
+
+    def look(self) -> None:
+        """Read all new backup files, unless a scan is already running."""
+        with held(self._looking) as acquired:
+            if acquired:
+                self._look()
+
+    def _look(self) -> None:
+        scope = self._scope
+        files = self._files
+        section = self._scope.target.watch
+        if files is None or section is None:
+            return
+        has_new_files = False
+        with scope.term() as term:
+            if term is None:
+                return
+            with scope.job("watch"):
+                has_more_files = True
+                while has_more_files:
+                    raise_if_cancelled(term.cancellation)
+                    options = self._order(section)
+                    outcome = watch_files(options, files, ports=scope.tools(term.cancellation))
+                    has_more_files = outcome.is_behind
+                    scope.read_catalogue()
+                    has_new_files = has_new_files or outcome.read > 0
+            schedule = drill_schedule(scope.target, cluster=scope.cluster)
+            if has_new_files and schedule is not None:
+                with scope.job("drill"):  # run the first drill as soon as there is a backup to test
+                    self._runs.drill_if_due(schedule, term)
+
+    def _order(self, section: WatchSection) -> WatchOrder:
+        """Build the scan options. If the token file is unreadable, log a warning and continue without it."""
+        scope = self._scope
+        build_options = partial(watch_order, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_AT_ONCE)
+        try:
+            return build_options(scope.target)
+        except FileUnreadable as error:
+            log_failure(scope.context.events, "watch.token_unread", error, level="warning", **scope.labels)
+            return build_options(scope.target.replace(watch=section.model_copy(update={"token_file": None})))

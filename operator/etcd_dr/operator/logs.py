@@ -1,0 +1,104 @@
+"""Convert background errors and library log records to structured log events."""
+
+from __future__ import annotations
+
+import logging
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from etcd_dr.errors import EtcdDrError
+from etcd_dr.ports.context import EventSink, Level
+
+_SKIPPED = 'Execution of job "%s" skipped'
+
+
+def log_failure(events: EventSink, event: str, error: Exception, *, level: Level = "error", **labels: str) -> None:
+    """Log an error with its hint and context. `labels` are additional log fields, such as the cluster name."""
+    wrapped = as_ours(error)
+    evidence = {f"context_{key}": value for key, value in wrapped.context.items()}
+    events.emit(event, level=level, **labels, **error_fields(wrapped), **evidence)
+
+
+def error_fields(error: EtcdDrError) -> dict[str, str]:
+    """Return the log fields that describe an error."""
+    return {"error_code": error.code, "error": str(error), "next_step": error.next_step}
+
+
+def as_ours(error: Exception) -> EtcdDrError:
+    """Return an EtcdDrError unchanged, or wrap any other exception in one that includes the traceback."""
+    if isinstance(error, EtcdDrError):
+        return error
+    return EtcdDrError(
+        f"unexpected {type(error).__name__}: {error}",
+        next_step="This is a bug in etcd-dr. Report it and include this log line. Other jobs are not affected.",
+        context={"trace": "".join(traceback.format_exception(error))},
+    )
+
+
+@contextmanager
+def library_logs_as_events(events: EventSink) -> Iterator[None]:
+    """Temporarily redirect library logs and Python warnings to `events`, so that the output contains only JSON lines.
+
+    Records are emitted as `library.log` events, and Python warnings use the logger name `py.warnings`. Records below
+    WARNING are always dropped, because they can include request headers that contain credentials.
+    """
+    root = logging.getLogger()
+    handler = _LibraryHandler(events)
+    previous_handlers = root.handlers[:]
+    previous_level = root.level
+    root.handlers[:] = [handler]
+    root.setLevel(logging.WARNING)
+    logging.captureWarnings(capture=True)
+    try:
+        yield
+    finally:
+        logging.captureWarnings(capture=False)
+        root.handlers[:] = previous_handlers
+        root.setLevel(previous_level)
+
+
+class _LibraryHandler(logging.Handler):
+    """Emits log records as events, including the innermost frame of any exception.
+
+    APScheduler's warning about a skipped run is emitted only once per job, because it repeats for as long as a member
+    hangs.
+    """
+
+    def __init__(self, events: EventSink) -> None:
+        super().__init__(logging.WARNING)
+        self._events = events
+        self._late_jobs: set[str] = set()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if self._is_known(record):
+            return
+        level: Level = "error" if record.levelno >= logging.ERROR else "warning"
+        self._events.emit(
+            "library.log", level=level, logger=record.name, message=_message_of(record), **_failure_of(record)
+        )
+
+    def _is_known(self, record: logging.LogRecord) -> bool:
+        """Return whether the record repeats a warning about a skipped job (see apscheduler/schedulers/base.py)."""
+        if not str(record.msg).startswith(_SKIPPED) or not isinstance(record.args, tuple) or not record.args:
+            return False
+        job = str(getattr(record.args[0], "name", record.args[0]))
+        was_reported = job in self._late_jobs
+        self._late_jobs.add(job)
+        return was_reported
+
+
+def _message_of(record: logging.LogRecord) -> str:
+    try:
+        return record.getMessage()
+    except (TypeError, ValueError):  # the arguments do not match the format string
+        return str(record.msg)
+
+
+def _failure_of(record: logging.LogRecord) -> dict[str, str]:
+    error = record.exc_info[1] if record.exc_info else None
+    if error is None:
+        return {}
+    frames = traceback.extract_tb(error.__traceback__)
+    location = {"place": f"{frames[-1].name}:{frames[-1].lineno}"} if frames else {}
+    return {"error": "".join(traceback.format_exception_only(error)).strip(), **location}

@@ -1,0 +1,69 @@
+"""Count the Kubernetes objects in each new snapshot, to show which objects have disappeared."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path
+from typing import TypeVar
+
+from etcd_dr.boltdb import open_versions
+from etcd_dr.domain.objects.inventory import Counts, SnapshotObjects, count_objects, hit_hardest, lost_by_namespace
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.usage import UsageTable
+from etcd_dr.errors import Cancelled
+from etcd_dr.operator.logs import log_failure
+from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.ports.context import Context
+
+_MOST_CHANGES = 50_000  # about 2 s of work; a rarely compacted database has more changes
+_RECORDS_AT_ONCE = 5000
+Record = TypeVar("Record")
+
+
+class ObjectCount:
+    """Counts the Kubernetes objects in a snapshot's unencrypted file while the snapshot is uploaded.
+
+    Counting takes about 1 s of CPU time per 300 MB. A failure is logged and does not affect the snapshot.
+
+    The counts are kept only in memory, because they reveal namespace names that the encrypted snapshot protects. After
+    a restart, a comparison is therefore not possible until the second snapshot. Until then, the most affected
+    namespaces are derived from the deletions in the snapshot's own history.
+    """
+
+    def __init__(self, scope: ClusterScope, context: Context) -> None:
+        self._scope = scope
+        self._context = context
+        self._counts: Counts | None = None
+        self._hit_hardest: tuple[str, ...] = ()
+
+    def look_into(self, plain: Path) -> None:
+        """Count the objects in the file, replacing the counts of any earlier attempt. Only Cancelled is raised."""
+        self._counts = None
+        self._hit_hardest = ()
+        earlier = self._scope.state.objects
+        try:
+            with open_versions(plain) as versions:
+                counts = count_objects(self._until_cancelled(versions.live()))
+                if earlier is None or earlier.counts is None:
+                    changes = islice(self._until_cancelled(versions.changes()), _MOST_CHANGES)
+                    self._hit_hardest = hit_hardest(
+                        lost_by_namespace(changes, prefixes={group.prefix for group in counts})
+                    )
+            self._counts = counts
+        except Cancelled:
+            raise
+        except Exception as error:  # noqa: BLE001 - counting must not fail the snapshot
+            log_failure(self._context.events, "objects.not_counted", error, level="warning", **self._scope.labels)
+
+    def publish(self, snapshot: Snapshot, usage: UsageTable | None) -> None:
+        """Publish the counts on the status board after the snapshot is committed."""
+        counted = SnapshotObjects(
+            str(snapshot.id), snapshot.taken_at, self._counts, hit_hardest=self._hit_hardest, usage=usage
+        )
+        self._scope.update(objects=counted.compared_with(self._scope.state.objects))
+
+    def _until_cancelled(self, records: Iterator[Record]) -> Iterator[Record]:
+        while batch := list(islice(records, _RECORDS_AT_ONCE)):
+            self._context.raise_if_cancelled()
+            yield from batch
