@@ -29,6 +29,8 @@ _MAX_COPY_BYTES = 24 << 20
 """Larger batches are read in place, because the kernel can reclaim mapped pages but not a copy."""
 _PADDING = bytes(2048)
 """Padding after a copy, which keeps fixed-width reads that extend past the last record on the fast path."""
+_MAX_MAJOR_FAULTS = 32
+"""A few major faults occur even for a cached file when two processes map it at the same time."""
 _MADV_POPULATE_READ = 22
 """Maps pages in advance, and returns an error instead of raising SIGBUS (madvise(2), Linux 5.14 and later)."""
 
@@ -41,8 +43,8 @@ class Window:
         self._mapped = np.zeros(source.size // REGION_BYTES + 2, dtype=np.bool_)
         self._copied_bytes = 0
         self._may_map_all = True
-        self._fault_baseline: int | None = None
-        """The major page fault count when the complete file was mapped, or None if it is not completely mapped."""
+        self._fault_limit: int | None = None
+        """The major fault count above which the file counts as uncached, or None if it is not completely mapped."""
 
     def move_to(self, offset: NDArray[np.int64], size: NDArray[np.int64]) -> bytes | None:
         """Prepare byte ranges of the file for reading.
@@ -77,8 +79,8 @@ class Window:
             # Add a region on each side, because the kernel aligns its regions by address, not by file offset.
             self._source.release((int(regions[0]) - 1) * REGION_BYTES, (int(regions[-1]) + 2) * REGION_BYTES)
             self._mapped[:] = False
-        if self._fault_baseline is not None:
-            self._fault_baseline = None
+        if self._fault_limit is not None:
+            self._fault_limit = None
             self._copied_bytes = 0
 
     def _ensure_fully_mapped(self, fd: int) -> bool:
@@ -87,14 +89,14 @@ class Window:
         if not isinstance(mapping, mmap.mmap):
             return False
         try:
-            if self._fault_baseline is None:
-                self._fault_baseline = _count_major_faults()
+            if self._fault_limit is None:
+                self._fault_limit = _count_major_faults() + _MAX_MAJOR_FAULTS
                 self._mapped[:] = True
                 for start in range(0, self._source.size, REGION_BYTES):
                     mapping.madvise(_MADV_POPULATE_READ, start, REGION_BYTES)
-                    if _count_major_faults() != self._fault_baseline:
+                    if _count_major_faults() > self._fault_limit:
                         return False
-            return _count_major_faults() == self._fault_baseline and os.fstat(fd).st_size >= self._source.size
+            return _count_major_faults() <= self._fault_limit and os.fstat(fd).st_size >= self._source.size
         except OSError:
             return False
 
@@ -105,5 +107,5 @@ class Window:
 
 
 def _count_major_faults() -> int:
-    """Return the number of page faults in this process that required a disk read."""
+    """Return this process's number of major page faults, which usually indicate disk reads."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_majflt

@@ -305,7 +305,7 @@ def test_scattered_pages_are_read_in_place_only_while_cached(
 ) -> None:
     assert scattered_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is None
 
-    monkeypatch.setattr(window, "_count_major_faults", lambda: 1)
+    monkeypatch.setattr(window, "_count_major_faults", lambda: 1000)
 
     assert scattered_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is not None
 
