@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from contextlib import ExitStack
+from typing import Protocol
 
 from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection
@@ -22,21 +23,35 @@ from etcd_dr.workflows.nodes.discover import (
     inspect_specified_nodes,
 )
 
-if TYPE_CHECKING:
-    from etcd_dr.cli.run import Run
-
 _SSH_OPTIONS_HINT = (
     "To change the SSH login, add --ssh-user USER or --ssh-option OPTION. To select other nodes, add --ssh-node "
     "ADDRESS for each node."
 )
 
 
-def detect_cluster(run: Run, target: Target) -> Target | None:
-    """Return the target with the cluster on the --ssh-node nodes or on this host, or None if there is none.
+class DetectionInvocation(Protocol):
+    """The parts of a command's `Invocation` that cluster detection uses."""
 
-    Raises NodeError if none of the specified nodes can be inspected, and ConfigError.
+    @property
+    def cleanup(self) -> ExitStack: ...
+
+    @property
+    def may_be_on_node(self) -> bool: ...
+
+    def context(self, *, with_events: bool) -> Context: ...
+
+    def target_at(self, endpoints: Sequence[str]) -> Target: ...
+
+    def note(self, text: str) -> None: ...
+
+
+def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | None:
+    """Detect the cluster on the --ssh-node nodes or on this host.
+
+    Returns the updated target, or None if no cluster is found. Raises NodeError if none of the specified nodes can be
+    inspected, and ConfigError if the settings are invalid.
     """
-    detector = _detector(run, target, run.context(with_events=False))
+    detector = _detector(invocation, target, invocation.context(with_events=False))
     if target.ssh_nodes:
         discovery = inspect_specified_nodes(detector, _specified_nodes(target))
         _raise_if_unusable(discovery.nodes)
@@ -44,18 +59,23 @@ def detect_cluster(run: Run, target: Target) -> Target | None:
         discovery = discover_from_this_host(detector, endpoints=_configured_endpoints(target))
     if not discovery.nodes:
         return None
-    return _report(run, discovery, detector.target_for(discovery, adds_endpoints=False))
+    return _report(invocation, discovery, detector.target_for(discovery, adds_endpoints=False))
 
 
 def detect_for_recovery(
-    run: Run, target: Target, context: Context, *, stored: Sequence[ListedMember], confirm: ConfirmNodes
+    invocation: DetectionInvocation,
+    target: Target,
+    context: Context,
+    *,
+    stored: Sequence[ListedMember],
+    confirm: ConfirmNodes,
 ) -> tuple[Target, Discovery]:
-    """Return the target with every node of the cluster, and those nodes.
+    """Detect all nodes of the cluster, and return the updated target and the discovery result.
 
-    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError, NothingPossible, and whatever
-    `confirm` raises.
+    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError or NothingPossible. Exceptions from
+    `confirm` are propagated.
     """
-    detector = _detector(run, target, context)
+    detector = _detector(invocation, target, context)
     if target.ssh_nodes:
         discovery = inspect_specified_nodes(detector, _specified_nodes(target))
     else:
@@ -68,7 +88,7 @@ def detect_for_recovery(
             f"cannot connect to etcd at {', '.join(unreachable)}, either directly or through ssh port forwarding",
             next_step="Run the command on a control-plane node, or allow TCP forwarding in the nodes' sshd_config.",
         )
-    return _report(run, discovery, detector.target_for(discovery)), discovery
+    return _report(invocation, discovery, detector.target_for(discovery)), discovery
 
 
 def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
@@ -108,9 +128,11 @@ def restore_with_distribution(server: Server) -> NothingPossible:
     )
 
 
-def _detector(run: Run, target: Target, context: Context) -> ClusterDetector:
-    detector = ClusterDetector(target, context, with_endpoints=run.target_at, inspects_this_host=run.may_be_on_node)
-    run.cleanup.callback(detector.close)
+def _detector(invocation: DetectionInvocation, target: Target, context: Context) -> ClusterDetector:
+    detector = ClusterDetector(
+        target, context, with_endpoints=invocation.target_at, inspects_this_host=invocation.may_be_on_node
+    )
+    invocation.cleanup.callback(detector.close)
     return detector
 
 
@@ -138,12 +160,12 @@ def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
     )
 
 
-def _report(run: Run, discovery: Discovery, target: Target) -> Target:
-    """Print what was detected, and return the target with this host's setup if it is a node."""
+def _report(invocation: DetectionInvocation, discovery: Discovery, target: Target) -> Target:
+    """Print the detected nodes. Return the target, including this host's etcd setup if the host is a node."""
     setup = next(node.setup for node in discovery.nodes if node.setup is not None)
     names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in discovery.nodes)
     line = f"detected etcd as {setup.description} on {count(len(discovery.nodes), 'node')}: {names}"
-    run.note(plain(f"{line}{_certificate_text(target.etcd)}"))
+    invocation.note(plain(f"{line}{_certificate_text(target.etcd)}"))
     local: NodeSetup | None = next((node.setup for node in discovery.nodes if node.is_local), None)
     return target.replace(local_setup=local)
 

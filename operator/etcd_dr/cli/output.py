@@ -1,22 +1,14 @@
-"""Everything that a command prints: answers on standard output; progress, notes and errors on standard error.
+"""Rendering of command output as text, JSON or YAML.
 
-- An answer is a page for people, or JSON or YAML for programs, whose keys are fixed (docs/reference/json-output.md).
-- A reader that went away (`| head`) is not an error: ReaderGone ends the command silently.
-- Progress is a bar on a terminal, one line for each phase elsewhere.
-- An error is `error: ...` and `  next: ...`; with `-o json` or `-o yaml` the same facts are one JSON object in one line,
-  so that it can be told from the answer and picked out of log lines. The exit status is that of the error's class
-  (docs/reference/exit-statuses.md). An unexpected one is called a bug, in two lines; its traceback is shown at log level debug.
+Results go to standard output. Progress, notes and errors go to standard error. The JSON and YAML keys are stable
+(docs/reference/json-output.md). Human-readable output is a `Page` of lines, tables and hints, and follows these rules:
 
-A page has lines, tables, and names with their values (`Part`):
-
-- Colours and weight only add to words, and show only on a terminal that has them (NO_COLOR and TERM=dumb are obeyed).
-- A terminal folds to its width, between words; a pipe gets every row in one line, whatever its length.
-- No word is broken: an id, a digest or a path that a fold has cut in two cannot be read aloud, searched for or pasted.
-  Where the longest words of all columns do not fit beside each other, each row becomes a record, one line for each
-  heading. A word that no layout can hold stays whole, and the terminal folds it, which does not hurt a paste.
-- Each command of a hint has its own line and is never wrapped (`hint_block`, `hint_cell`).
-- No borders: what the user selects and pastes is the value, and 80 columns are few.
-- Every text is escaped (`plain`), because names come from buckets, members and files.
+- Color never carries information on its own. NO_COLOR and TERM=dumb are respected.
+- Text is wrapped to the terminal width. Piped output is not wrapped.
+- Words and commands are never split, so that IDs, digests and paths can be searched for and pasted.
+- If a table is too wide even after wrapping, each row is printed as a list of labeled values.
+- Tables have no borders, which would waste space and get in the way of copying values.
+- All text is escaped with `plain`, because names from buckets, members and files are untrusted.
 """
 
 from __future__ import annotations
@@ -26,6 +18,7 @@ import json
 import os
 import re
 import select
+import traceback
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -35,8 +28,9 @@ from functools import lru_cache, partial
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TextIO, TypeAlias
 
+from etcd_dr.documents.errors import command_error_document
 from etcd_dr.domain.text import duration, plain, rate, size
-from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull, NothingPossible
+from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint_parts
 
 if TYPE_CHECKING:
@@ -44,9 +38,9 @@ if TYPE_CHECKING:
     from etcd_dr.paste import Paste
     from etcd_dr.ports.context import EventSink, Level, Progress
 
-READER_GONE_STATUS = 141  # 128 + SIGPIPE, as a program that dies of it has
+READER_GONE_STATUS = 141  # 128 + SIGPIPE, as if that signal had killed the process.
 _CODES = {"good": "32", "bad": "1;31", "doubtful": "33", "weak": "2", "strong": "1"}
-"""What a terminal is told for each style (ECMA-48, SGR); `whole` and others are words without one."""
+"""The ECMA-48 SGR parameters for each style. Other styles, such as `whole`, affect only the layout."""
 _JUDGED = {
     "good": "ok met yes passed finished done healthy answers",
     "doubtful": "warning unknown at-risk yes-but reservation doubt inconclusive learner down never-started said-intact "
@@ -55,13 +49,13 @@ _JUDGED = {
     "weak": "info unset note left-out aborted undone",
 }
 STYLE_OF = {word: style for style, words in _JUDGED.items() for word in words.split()}
-"""The style of each word with which something of ours is judged, be it a member, a proof or a plan."""
+"""The display style for each status value, such as a member state or a verification result."""
 _USUAL_COLUMNS = 80
 _ANY_WIDTH = 1 << 30
 _GAP = 2
 _ROWS_AT_ONCE = 1000
-"""A long table or list is measured and written in parts: as one text it would be larger than the database."""
-_RECENT_CELLS = 64  # most are those of the row above
+"""Long tables and lists are processed in batches, because their complete text can be larger than the database."""
+_RECENT_CELLS = 64  # Most cells repeat the cell in the previous row.
 _COMFORTABLE_COLUMNS = 16
 _BEARABLE_COLUMNS = 10
 _WORD = re.compile(r"\S+")
@@ -79,13 +73,14 @@ _PHASE_LABELS = {
 
 
 class ReaderGone(Exception):
-    """The program that read our standard output has closed it."""
+    """The process that reads the output, such as `head`, closed the pipe. The command then exits silently."""
 
 
 class Screen:
-    """One stream for people or programs. `columns` fixes the width; None asks the terminal.
+    """An output stream and its terminal capabilities.
 
-    `folds_all`: what is shown is read and not pasted, so long lines with a command are folded, too.
+    `columns` overrides the terminal width. If `wrap_commands` is set, long commands are also wrapped, which suits
+    output that is not meant to be pasted.
     """
 
     def __init__(self, stream: TextIO, *, columns: int | None = None, folds_all: bool = False) -> None:
@@ -99,36 +94,36 @@ class Screen:
 
     @property
     def width(self) -> int | None:
-        """How many columns there are; None where nothing limits them. COLUMNS counts before what the terminal says."""
+        """The width in columns, or None if it is unlimited. The COLUMNS variable overrides the terminal's size."""
         if self.columns is not None or not self.is_terminal:
             return self.columns
-        said = os.environ.get("COLUMNS", "")
-        if said.isdigit() and int(said):
-            return int(said)
+        columns = os.environ.get("COLUMNS", "")
+        if columns.isdigit() and int(columns):
+            return int(columns)
         try:
             return os.get_terminal_size(self.stream.fileno()).columns or _USUAL_COLUMNS
         except (OSError, ValueError):
             return _USUAL_COLUMNS
 
     def check_reader(self) -> None:
-        """Raise ReaderGone where the other end of a pipe was closed, which a write would only find out later."""
+        """Raise ReaderGone if the reader has closed the pipe, without writing to it."""
         try:
             poll = select.poll()
             poll.register(self.stream.fileno(), 0)
             is_gone = any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0))
         except (OSError, ValueError):
-            return  # a stream without a descriptor has no other end
+            return  # A stream without a file descriptor is not a pipe.
         if is_gone and not self.is_terminal:
             silence(self.stream)
             raise ReaderGone
 
     @property
     def can_redraw(self) -> bool:
-        """Whether lines that were written can be written over."""
+        """Whether the terminal supports overwriting previous lines."""
         return self.is_terminal and os.environ.get("TERM", "dumb") not in ("dumb", "unknown")
 
     def write(self, text: str) -> None:
-        """Write text as it is and flush. Raises as `written_to`."""
+        """Write the text and flush the stream. Raises ReaderGone or LocalStorageFull if the write fails."""
         try:
             with written_to(self.stream):
                 self.stream.write(text)
@@ -137,13 +132,12 @@ class Screen:
             self.write(text.encode("ascii", "backslashreplace").decode("ascii"))
 
     def line(self, text: str = "") -> None:
-        """Write one line."""
         self.write(f"{text}\n")
 
 
 @contextlib.contextmanager
 def written_to(stream: TextIO) -> Iterator[None]:
-    """Raise ReaderGone where the stream is closed meanwhile, and LocalStorageFull where it cannot be written."""
+    """Convert a broken pipe to ReaderGone, and any other write error to LocalStorageFull."""
     try:
         yield
     except BrokenPipeError as error:
@@ -155,11 +149,11 @@ def written_to(stream: TextIO) -> Iterator[None]:
 
 
 def silence(stream: TextIO) -> None:
-    """Let the interpreter's own last flush of a closed stream go nowhere."""
+    """Redirect a broken stream to /dev/null, so that Python's final flush at exit does not fail."""
     with contextlib.suppress(OSError, ValueError):
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, stream.fileno())
-        os.close(nowhere)
+        null_fd = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(null_fd, stream.fileno())
+        os.close(null_fd)
 
 
 Document: TypeAlias = "JsonDocument | Mapping[str, object]"
@@ -176,10 +170,10 @@ def _to_dict(document: Document) -> dict[str, object]:
 
 
 def document_text(output: Output, document: Document) -> str:
-    """Return the document as JSON or YAML, with a newline at its end."""
+    """Return the document as JSON or YAML with a trailing newline."""
     if output is Output.JSON:
         return json.dumps(_to_dict(document), indent=2, ensure_ascii=False) + "\n"
-    from etcd_dr.domain.yaml_text import yaml_text
+    from etcd_dr.domain.yaml_text import yaml_text  # PyYAML is slow to import.
 
     return yaml_text(_to_dict(document))
 
@@ -187,35 +181,40 @@ def document_text(output: Output, document: Document) -> str:
 def long_document_text(
     output: Output, document: Document, key: str, items: Iterable[object], *, at_once: int = _ROWS_AT_ONCE
 ) -> Iterator[str]:
-    """Yield in pieces what `document_text` returns for the document with these items as its list `key`."""
+    """Yield the serialized document in chunks, with `items` as the list under `key`.
+
+    The concatenated chunks equal the result of `document_text`, but the list is never held in memory all at once.
+    """
     fields = _to_dict(document)
 
-    def text(some: list[object]) -> str:
-        return document_text(output, {**fields, key: some})
+    def serialize(batch: list[object]) -> str:
+        return document_text(output, {**fields, key: batch})
 
-    # A mark stands for the items that follow, and tells what comes before and behind a part of the list.
-    mark = f"and-more-{os.urandom(8).hex()}"  # no name in the document can be it
-    marked = text([mark])
-    head = marked.rindex("\n", 0, marked.rindex(mark)) + 1
-    rest = iter(items)
-    begin = 0
-    part = list(islice(rest, at_once))
-    while following := list(islice(rest, at_once)):
-        yield text([*part, mark])[begin : head - len(marked)]
-        part = following
-        begin = head
-    yield text(part)[begin:]
+    # A placeholder item shows where the list is in the text. It is random, so that no real value can match it.
+    placeholder = f"and-more-{os.urandom(8).hex()}"
+    template = serialize([placeholder])
+    prefix_length = template.rindex("\n", 0, template.rindex(placeholder)) + 1
+    suffix_length = len(template) - prefix_length
+
+    remaining = iter(items)
+    start = 0
+    batch = list(islice(remaining, at_once))
+    while next_batch := list(islice(remaining, at_once)):
+        yield serialize([*batch, placeholder])[start:-suffix_length]
+        batch = next_batch
+        start = prefix_length
+    yield serialize(batch)[start:]
 
 
 def stream_text(output: Output, document: Document) -> str:
-    """Return one document of many: a line of JSON, or a YAML document that begins with `---`."""
+    """Serialize one document of a stream, as a single line of JSON or as YAML with a leading `---`."""
     if output is Output.JSON:
         return json.dumps(_to_dict(document), ensure_ascii=False) + "\n"
     return "---\n" + document_text(output, document)
 
 
 class WaitsOnScreen:
-    """Implements ports.context.EventSink: says in a sentence that a store is tried again, and passes the rest on."""
+    """An `EventSink` that prints store retries as readable messages and forwards all other events."""
 
     def __init__(self, events: EventSink, screen: Screen) -> None:
         self._events = events
@@ -223,21 +222,21 @@ class WaitsOnScreen:
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
         if event == "store.waits":
-            again = f"retrying in {fields['again_in_seconds']} s"
-            self._screen.line(plain(f"waiting for {fields['store']}: {fields['reason']}; {again}"))
+            retry_text = f"retrying in {fields['again_in_seconds']} s"
+            self._screen.line(plain(f"waiting for {fields['store']}: {fields['reason']}; {retry_text}"))
         else:
             self._events.emit(event, level=level, **fields)
 
 
 def progress_on(screen: Screen, *, monotonic: Callable[[], float], is_quiet: bool) -> Progress:
-    """Return the progress that this screen can show."""
+    """Return the progress reporter that suits the screen."""
     if is_quiet:
         return NoProgress()
     return ProgressBar(screen) if screen.can_redraw else ProgressLines(screen, monotonic=monotonic)
 
 
 class NoProgress:
-    """Shows nothing."""
+    """A progress reporter that prints nothing."""
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None: ...
 
@@ -247,7 +246,7 @@ class NoProgress:
 
 
 class ProgressLines:
-    """Prints each phase in one line when it has ended: `reading: 1.3 GB in 5.2s, 250 MB/s`."""
+    """Prints one line for each completed phase, such as `reading: 1.3 GB in 5.2s, 250 MB/s`."""
 
     def __init__(self, screen: Screen, *, monotonic: Callable[[], float]) -> None:
         self._screen = screen
@@ -256,24 +255,27 @@ class ProgressLines:
         self._begun = 0.0
         self._done_bytes = 0
 
-    def begin(self, phase: str, *, total_bytes: int | None) -> None:  # noqa: ARG002 - the port's signature
-        self._phase, self._begun, self._done_bytes = phase, self._monotonic(), 0
+    def begin(self, phase: str, *, total_bytes: int | None) -> None:  # noqa: ARG002 - required by the Progress protocol
+        self._phase = phase
+        self._begun = self._monotonic()
+        self._done_bytes = 0
 
     def advance(self, count_bytes: int) -> None:
         self._done_bytes += count_bytes
 
     def finish(self) -> None:
         seconds = self._monotonic() - self._begun
-        told = [duration(timedelta(seconds=seconds))]
+        details = [duration(timedelta(seconds=seconds))]
         if self._done_bytes:
-            told = [f"{size(self._done_bytes)} in {told[0]}", rate(self._done_bytes, seconds)]
-        self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, told))}")
+            details = [f"{size(self._done_bytes)} in {details[0]}", rate(self._done_bytes, seconds)]
+        self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, details))}")
 
 
 class ProgressBar:
-    """Shows the running phase with its bytes, rate and remaining time, and removes it at the end."""
+    """A temporary progress bar that shows the current phase, bytes transferred, rate and remaining time."""
 
     def __init__(self, screen: Screen) -> None:
+        # rich is slow to import, and is needed only on a terminal.
         from rich import progress
         from rich.console import Console
 
@@ -305,9 +307,11 @@ class ProgressBar:
 
 @dataclass(frozen=True, slots=True)
 class FailureReport:
-    """How errors of this run are printed. `status` replaces the class's exit status where the command has its own.
+    """Prints a command's error and determines the exit status (docs/reference/exit-statuses.md).
 
-    `paste` completes the commands of a next step with the options of this run.
+    With `as_json`, the error is printed as a single line of JSON, so that scripts can separate it from the result and
+    from log lines. `status` overrides the exit status of the error class. `paste` adds the current options to the
+    commands in the hint.
     """
 
     stream: TextIO
@@ -317,36 +321,21 @@ class FailureReport:
     paste: Paste | None = None
 
     def status_of(self, error: EtcdDrError) -> int:
-        """Return the exit status. A command that a signal ended has the same one everywhere."""
+        """Return the exit status for the error. The status of a canceled command is never overridden."""
         return error.exit_status if self.status is None or isinstance(error, Cancelled) else self.status
 
     def tell(self, error: EtcdDrError) -> int:
-        """Print an error and return the exit status. A standard error that was closed is no reason to fail."""
+        """Print the error and return the exit status. A failure to write to the stream is ignored."""
         if self.paste is not None:
             error.next_step = self.paste.completed(error.next_step)
         with contextlib.suppress(ReaderGone, LocalStorageFull, ValueError):
             if self.as_json:
-                Screen(self.stream).line(json.dumps({"error": failure_document(error)}, ensure_ascii=False))
+                Screen(self.stream).line(json.dumps({"error": command_error_document(error)}, ensure_ascii=False))
             else:
                 draw(Screen(self.stream), failure_page(error, debug=self.debug))
             if self.debug:
-                import traceback
-
                 Screen(self.stream).line("".join(traceback.format_exception(error)).rstrip())
         return self.status_of(error)
-
-
-def failure_document(error: EtcdDrError) -> dict[str, object]:
-    """Return the error as docs/reference/json-output.md promises it."""
-    return {
-        "code": error.code,
-        "message": error.message,
-        "subject": error.subject,
-        "next_step": error.next_step,
-        "retryable": error.retryable,
-        "context": dict(error.context),
-        **({"ways": [dict(way) for way in error.ways]} if isinstance(error, NothingPossible) else {}),
-    }
 
 
 def failure_page(error: EtcdDrError, *, debug: bool) -> Page:
@@ -358,37 +347,40 @@ def failure_page(error: EtcdDrError, *, debug: bool) -> Page:
 
 
 def bug(error: BaseException) -> EtcdDrError:
-    """Return an unexpected error as one that can be printed; its class is the root, its status 70."""
-    told = EtcdDrError(
+    """Wrap an unexpected exception in an EtcdDrError that asks for a bug report. Its exit status is 70."""
+    wrapped = EtcdDrError(
         f"unexpected error (this is probably a bug in etcd-dr): {type(error).__name__}: {error}"[:500],
         next_step="Run the command again with --log-level debug, and include the output in a bug report. See "
         "`etcd-dr docs exit-statuses`.",
     )
-    told.__cause__ = error
-    return told
+    wrapped.__cause__ = error
+    return wrapped
 
 
 def status_of_code(code: str) -> int:
-    """Return the exit status of the class with this code; 69, unavailable, for an unknown code."""
-    kinds = EtcdDrError.__subclasses__()
-    for kind in kinds:  # grows while it is walked
-        if kind.code == code:
-            return kind.exit_status
-        kinds += kind.__subclasses__()
+    """Return the exit status for an error code, or 69 (unavailable) if the code is unknown."""
+    error_classes = EtcdDrError.__subclasses__()
+    for error_class in error_classes:  # Subclasses are appended during the iteration.
+        if error_class.code == code:
+            return error_class.exit_status
+        error_classes += error_class.__subclasses__()
     return EtcdError.exit_status
 
 
 Word = tuple[str, str]
-"""A text and its style. A `whole` one is never folded, so that it can be pasted."""
+"""A (text, style) pair. Text in the `whole` style is not wrapped, so that it can be pasted."""
 Cell = str | int | Word | None
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Rows below headings; the columns named in `right` are numbers. Without headings, names and values in two columns."""
+    """A table of styled cells.
+
+    The columns listed in `right` are right-aligned. A table without headings has two columns, for labels and values.
+    """
 
     rows: Iterable[Sequence[Word]]
-    """They are gone through more than once."""
+    """The rows, which must support repeated iteration."""
     headings: Sequence[str] = ()
     right: Sequence[str] = ()
 
@@ -403,47 +395,53 @@ class HintBlock:
 
 
 Part = Cell | Table | HintBlock | Iterable["Part"]
-"""A line, a table, a hint, or a list of them. An empty string is an empty line."""
+"""A line, a table, a hint, or an iterable of these elements. An empty string prints a blank line."""
 Page = Iterator[Part]
 
 
 def hint_block(text: str, *, label: str = "next: ", style: str = "") -> HintBlock:
-    """Return a hint (`etcd_dr.hints`) or a plain sentence as a part of a page. An empty hint prints nothing."""
+    """Return a page element for a hint or a plain sentence. An empty hint prints nothing."""
     return HintBlock(text, label, style)
 
 
 def hint_cell(text: str) -> Word:
-    """Return a hint as a value for `facts`."""
+    """Return a cell that displays a hint in a `key_value_table`."""
     return text, _HINT
 
 
 def table(
     headings: Sequence[str], rows: Iterable[Sequence[Cell]], *, right: Sequence[str] = (), unknown: str = ""
 ) -> Table:
-    """Return rows below headings; the columns named in `right` are numbers. `unknown` is shown for None."""
+    """Build a table. The columns listed in `right` are right-aligned, and None is displayed as `unknown`."""
     return Table([[_word(unknown if cell is None else cell) for cell in row] for row in rows], headings, right)
 
 
 def long_table(
     headings: Sequence[str], rows: Callable[[], Iterable[Sequence[str]]], *, right: Sequence[str] = ()
 ) -> Table:
-    """Return the same for rows that are too many to keep: `rows` is called to measure them, and again to write them."""
+    """Build a table whose rows are not kept in memory. `rows` is called once to measure them and once to print them."""
 
-    class Words:
+    class LazyRows:
         def __iter__(self) -> Iterator[list[Word]]:
             return ([(plain(text), "") for text in row] for row in rows())
 
-    return Table(Words(), headings, right)
+    return Table(LazyRows(), headings, right)
 
 
 def facts(pairs: Iterable[tuple[Cell, Cell]]) -> Table:
-    """Return names and values in two columns."""
+    """Build a two-column table of labels and values."""
     return Table([[_word(name), _word(value)] for name, value in pairs])
 
 
 def _word(cell: Cell) -> Word:
-    text, style = cell if isinstance(cell, tuple) else ("" if cell is None else str(cell), "")
-    return (text if style == _HINT else plain(text)), style  # `_hint_lines` escapes each line of a hint.
+    if isinstance(cell, tuple):
+        text, style = cell
+    else:
+        text = "" if cell is None else str(cell)
+        style = ""
+    if style == _HINT:
+        return text, style  # `_hint_lines` escapes each line of a hint.
+    return plain(text), style
 
 
 def draw(screen: Screen, *parts: Part, indent: int = 0) -> None:
@@ -454,41 +452,45 @@ def draw(screen: Screen, *parts: Part, indent: int = 0) -> None:
 
 
 def rendered(screen: Screen, *parts: Part, indent: int = 0, is_redrawn: bool = False) -> str:
-    """Return what `draw` would write. `is_redrawn`: no line may be longer than the screen is wide, whatever is lost by it."""
+    """Return the text that `draw` would write. If `is_redrawn` is set, lines are truncated to the screen width."""
     return "".join(_shown_lines(screen, parts, indent=indent, is_redrawn=is_redrawn))
 
 
 def _shown_lines(screen: Screen, parts: Sequence[Part], *, indent: int, is_redrawn: bool) -> Iterator[str]:
-    room = (screen.width or _ANY_WIDTH) - indent
-    wants_colours = screen.can_redraw or any(os.environ.get(name) for name in ("FORCE_COLOR", "TTY_COMPATIBLE"))
-    codes = _CODES if wants_colours and os.environ.get("TERM") != "dumb" else {}
+    max_width = (screen.width or _ANY_WIDTH) - indent
+    use_color = screen.can_redraw or any(os.environ.get(name) for name in ("FORCE_COLOR", "TTY_COMPATIBLE"))
+    codes = _CODES if use_color and os.environ.get("TERM") != "dumb" else {}
     if os.environ.get("NO_COLOR"):
         codes = {style: code[:1] for style, code in codes.items() if code[:1] in "12"}
-    for line in _lines([*parts], room, folds_all=is_redrawn or screen.folds_all):
-        left = room if is_redrawn else _ANY_WIDTH
-        shown = " " * indent
+    for line in _lines([*parts], max_width, folds_all=is_redrawn or screen.folds_all):
+        remaining = max_width if is_redrawn else _ANY_WIDTH
+        output = " " * indent
         for word, style in line:
-            piece = word[: max(left, 0)]
-            left = left - len(word)
-            shown += f"\x1b[{codes[style]}m{piece}\x1b[0m" if style in codes and piece else piece
-        yield f"{shown.rstrip()}\n"
+            piece = word[: max(remaining, 0)]
+            remaining = remaining - len(word)
+            output += f"\x1b[{codes[style]}m{piece}\x1b[0m" if style in codes and piece else piece
+        yield f"{output.rstrip()}\n"
 
 
-def _lines(part: Part, room: int, *, folds_all: bool) -> Iterator[list[Word]]:
-    """Yield the lines of a page, each as its words."""
+def _lines(part: Part, max_width: int, *, folds_all: bool) -> Iterator[list[Word]]:
+    """Yield each line of a page element as a list of styled fragments."""
     if isinstance(part, Table):
-        yield from _table_lines(part, room) if part.headings else _pair_lines([*part.rows], room, folds_all=folds_all)
+        yield from (
+            _table_lines(part, max_width)
+            if part.headings
+            else _pair_lines([*part.rows], max_width, folds_all=folds_all)
+        )
     elif isinstance(part, HintBlock):
         label = plain(part.label)
-        for number, line in enumerate(_hint_lines(part.text, room - _width(label), folds_all=folds_all)):
-            yield [((" " * _width(label) if number else label) + line, part.style)]
+        for index, line in enumerate(_hint_lines(part.text, max_width - _width(label), folds_all=folds_all)):
+            yield [((" " * _width(label) if index else label) + line, part.style)]
     elif part is None or isinstance(part, str | int | tuple):
         text, style = _word(part)
         is_whole = style == "whole" and not folds_all
-        yield from ([(line, style)] for line in ([text] if is_whole else _wrapped(text, room)))
+        yield from ([(line, style)] for line in ([text] if is_whole else _wrapped(text, max_width)))
     else:
-        for each in part:
-            yield from _lines(each, room, folds_all=folds_all)
+        for child in part:
+            yield from _lines(child, max_width, folds_all=folds_all)
 
 
 def _hint_lines(text: str, width: int, *, folds_all: bool) -> Iterator[str]:
@@ -517,94 +519,101 @@ def folded(text: str, width: int, *, words: re.Pattern[str] = _WORD) -> list[str
     for word in words.finditer(text):
         if word.end() - breaks[-1] > width and word.start() > breaks[-1]:
             breaks.append(word.start())
-    return [text[begin:end].rstrip() for begin, end in pairwise([*breaks, len(text)])]
+    return [text[start:end].rstrip() for start, end in pairwise([*breaks, len(text)])]
 
 
-def _table_lines(table: Table, room: int) -> Iterator[list[Word]]:
+def _table_lines(table: Table, max_width: int) -> Iterator[list[Word]]:
     headings = [(heading, "strong") for heading in table.headings]
-    natural, longest_words = _measured(chain([headings], table.rows), columns=len(headings))
-    for comfort in (_COMFORTABLE_COLUMNS, _BEARABLE_COLUMNS):
-        # Longer texts get `comfort`, so that they do not become a tower of single words.
-        least = [max(word, min(text, comfort)) for text, word in zip(natural, longest_words, strict=True)]
-        widths = _fitted(natural, least, room=room)
+    natural_widths, longest_words = _measured(chain([headings], table.rows), columns=len(headings))
+    for minimum in (_COMFORTABLE_COLUMNS, _BEARABLE_COLUMNS):
+        # A minimum width prevents long text from being wrapped to one word per line.
+        min_widths = [max(word, min(text, minimum)) for text, word in zip(natural_widths, longest_words, strict=True)]
+        widths = _fitted(natural_widths, min_widths, room=max_width)
         if widths is not None:
             break
     if widths is None:
-        for number, row in enumerate(table.rows):
-            yield from [[("", "")]] * bool(number)
-            pairs = zip(headings, row, strict=True)
-            yield from _pair_lines([pair for pair in pairs if pair[1][0]], room)
+        for index, row in enumerate(table.rows):
+            if index:
+                yield [("", "")]
+            pairs = [(heading, (text, style)) for heading, (text, style) in zip(headings, row, strict=True) if text]
+            yield from _pair_lines(pairs, max_width)
         return
     padded = lru_cache(_RECENT_CELLS)(_padded)
     are_right = [heading in table.right for heading in table.headings]
     for line in chain([headings], table.rows):
         cells = [*map(padded, line, widths, are_right)]
-        for number in range(max(map(len, cells))):
+        for index in range(max(map(len, cells))):
             words: list[Word] = []
             for cell, width in zip(cells, widths, strict=True):
-                words += cell[number] if number < len(cell) else [(" " * (width + _GAP), "")]
+                words += cell[index] if index < len(cell) else [(" " * (width + _GAP), "")]
             yield words
 
 
 def _padded(cell: Word, width: int, is_right: bool) -> list[tuple[Word, ...]]:
-    """Return the lines of a cell, each as wide as its column and the gap behind it."""
+    """Return the wrapped lines of a cell, each padded to the column width plus the gap between columns."""
+    text, style = cell
     lines: list[tuple[Word, ...]] = []
-    for piece in folded(cell[0], width):
-        space = " " * (width - _width(piece))
-        before, after = (space, " " * _GAP) if is_right else ("", space + " " * _GAP)
-        lines.append(((before, ""), (piece, cell[1]), (after, "")) if cell[1] else ((before + piece + after, ""),))
+    for piece in folded(text, width):
+        padding = " " * (width - _width(piece))
+        before = padding if is_right else ""
+        after = ("" if is_right else padding) + " " * _GAP
+        if style:
+            lines.append(((before, ""), (piece, style), (after, "")))
+        else:
+            lines.append(((before + piece + after, ""),))
     return lines
 
 
-def _fitted(natural: Sequence[int], least: Sequence[int], *, room: int) -> list[int] | None:
-    """Return the width of each column, or None where even the longest words do not fit beside each other."""
-    widths = list(least)
-    left = room - sum(widths) - _GAP * (len(widths) - 1)
-    if left < 0:
+def _fitted(natural_widths: Sequence[int], min_widths: Sequence[int], *, room: int) -> list[int] | None:
+    """Return the width of each column, or None if even the minimum widths do not fit."""
+    widths = list(min_widths)
+    remaining = room - sum(widths) - _GAP * (len(widths) - 1)
+    if remaining < 0:
         return None
-    for number in sorted(range(len(widths)), key=lambda n: natural[n] - least[n]):
-        more = min(left, natural[number] - widths[number])
-        widths[number] += more
-        left -= more
+    for index in sorted(range(len(widths)), key=lambda n: natural_widths[n] - min_widths[n]):
+        extra = min(remaining, natural_widths[index] - widths[index])
+        widths[index] += extra
+        remaining -= extra
     return widths
 
 
 def _measured(rows: Iterator[Sequence[Word]], *, columns: int) -> tuple[list[int], list[int]]:
-    """Return the width of the longest text of each column, and that of its longest word."""
+    """Return two lists with one width per column: the widest cell, and the widest single word."""
     texts = [0] * columns
     words = [0] * columns
-    while part := list(islice(rows, _ROWS_AT_ONCE)):
-        for number, column in enumerate(zip(*part, strict=True)):
+    while batch := list(islice(rows, _ROWS_AT_ONCE)):
+        for index, column in enumerate(zip(*batch, strict=True)):
             cells = {text for text, _ in column}
-            texts[number] = max(texts[number], *map(_width, cells))
-            words[number] = max([words[number], *map(_width, " ".join(cells).split())])
+            texts[index] = max(texts[index], *map(_width, cells))
+            words[index] = max([words[index], *map(_width, " ".join(cells).split())])
     return texts, words
 
 
-def _pair_lines(pairs: Sequence[Sequence[Word]], room: int, *, folds_all: bool = False) -> Iterator[list[Word]]:
-    """Yield the lines of names with their values; a value that does not fit beside its name stands below it."""
+def _pair_lines(pairs: Sequence[Sequence[Word]], max_width: int, *, folds_all: bool = False) -> Iterator[list[Word]]:
+    """Yield the lines of a key-value table. A value that does not fit next to its label is placed below it."""
     indent = max((_width(name) for (name, _), _ in pairs), default=0) + _GAP
     for name, (text, style) in pairs:
         is_whole = style == "whole" and not folds_all
         longest = 0 if is_whole or style == _HINT else max(map(_width, text.split()), default=0)
-        is_below = longest > room - indent
+        is_below = longest > max_width - indent
         margin = _GAP if is_below else indent
         if is_below and name[0]:
             yield [name]
         if style == _HINT:
-            pieces = [*_hint_lines(text, room - margin, folds_all=folds_all)]
+            pieces = [*_hint_lines(text, max_width - margin, folds_all=folds_all)]
         else:
-            pieces = [text] if is_whole else folded(text, room - margin)
-        for number, piece in enumerate(pieces):
-            begin = name if number == 0 and not is_below else ("", "")
-            yield [begin, (" " * (margin - _width(begin[0])), ""), (piece, style)]
+            pieces = [text] if is_whole else folded(text, max_width - margin)
+        for index, piece in enumerate(pieces):
+            label = name if index == 0 and not is_below else ("", "")
+            yield [label, (" " * (margin - _width(label[0])), ""), (piece, style)]
 
 
 def _width(text: str) -> int:
-    """Return how many columns a text takes: some letters take two, and marks on letters none."""
+    """Return the display width of the text. Wide characters take two columns, and combining characters take none."""
     if text.isascii():
         return len(text)
     return sum(
-        0 if unicodedata.combining(letter) else 2 if unicodedata.east_asian_width(letter) in "WF" else 1
-        for letter in text
+        2 if unicodedata.east_asian_width(character) in "WF" else 1
+        for character in text
+        if not unicodedata.combining(character)
     )

@@ -1,6 +1,6 @@
-"""Turns click's usage errors into etcd-dr errors, with a hint if the mistake looks like a habit from another tool.
+"""Conversion of click's usage errors to etcd-dr errors.
 
-A hint is given only for the commands where its advice applies.
+If the user tried an option from another tool, the error includes a hint about the etcd-dr equivalent for that command.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ from etcd_dr.habits import OUTPUT_FLAGS, expand_alias
 from etcd_dr.hints import ShellCommand, hint
 
 OPTION_HINTS: Mapping[str, str] = {
-    "--insecure-transport": "Specify the scheme in the endpoint: http://HOST:2379 without TLS, or https://HOST:2379 with TLS.",
+    "--insecure-transport": (
+        "Specify the scheme in the endpoint: http://HOST:2379 without TLS, or https://HOST:2379 with TLS."
+    ),
     **dict.fromkeys(
         ("--keepalive-time", "--keepalive-timeout"),
         "Omit this option. etcd-dr monitors every connection that is in use.",
@@ -89,11 +91,11 @@ _COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
     (["config", "operator"], ["-f"], OPTION_HINTS["-c"]),
     (["version"], ["--client"], "Omit this option. The command prints only the local version."),
 )
-"""Commands or command groups, flags of other tools, and the hint for them. The first matching entry applies."""
+"""Entries of the form (commands or groups, flags from other tools, hint). The first matching entry applies."""
 
 
 def usage_error(error: click.UsageError, context: click.Context, args: Sequence[str]) -> UsageError:
-    """Return the error to report. `context` is the context of the command that failed to parse `args`."""
+    """Convert a click error to a UsageError. `context` belongs to the command that failed to parse `args`."""
     command = context.command
     if not isinstance(command, Command):
         raise TypeError(command)
@@ -120,7 +122,7 @@ def _unknown_option_hint(flag: str, command: Command, args: Sequence[str]) -> st
 
 
 def _intended_command(command: Command, args: Sequence[str]) -> Command:
-    """Return the subcommand that `args` name, if parsing stopped at a group before it reached that name."""
+    """Return the subcommand specified in `args`, even if parsing failed at a parent group."""
     for index in range(len(args)):
         if isinstance(command, Group):
             for word in expand_alias(args[index:], group=command.words)[:2]:
@@ -159,7 +161,7 @@ def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) 
 
 
 def _is_namespace_given_as_limit(flags: Sequence[str], args: Sequence[str]) -> bool:
-    """Return whether `flags` make -n short for --limit, but its value in `args` looks like a namespace."""
+    """Return whether -n means --limit for this option, but was given a value that looks like a namespace."""
     return "--limit" in flags and "-n" in flags and _value_of(args, "-n")[:1].isalpha()
 
 
@@ -174,6 +176,6 @@ def _output_hint(command: Command, args: Sequence[str]) -> str:
 
 
 def _value_of(args: Sequence[str], *flags: str) -> str:
-    """Return the word after the last of these flags, or an empty string."""
+    """Return the argument after the last occurrence of any of the flags, or an empty string."""
     values = [following for word, following in pairwise(args) if word in flags]
     return values[-1] if values else ""

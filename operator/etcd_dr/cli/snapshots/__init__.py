@@ -1,1 +1,1 @@
-"""`etcd-dr snapshot` and `drill`."""
+"""The `etcd-dr snapshot`, `etcd-dr drill` and `etcd-dr keygen` commands."""

@@ -1,9 +1,8 @@
-"""`etcd-dr snapshot fetch`: a stored snapshot, or any moment of the log of changes, as a plain file, and the
-companions as they were.
+"""The `etcd-dr snapshot fetch` command, which downloads a restore point as a plain file and extracts companion files.
 
-`--to -` writes the bytes to standard output, and everything else to standard error. What was written there cannot be
-taken back, so the end is held back until the digest is the manifest's: a program that reads a snapshot without its trailer
-(`etcdutl snapshot restore`) refuses it.
+With `--to -`, the database goes to standard output and all other output goes to standard error. Piped data cannot be
+retracted, so the last bytes are withheld until the digest matches the manifest. A damaged snapshot therefore has no
+trailer, and `etcdutl snapshot restore` rejects it.
 """
 
 from __future__ import annotations
@@ -22,11 +21,13 @@ from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.cli.output import Cell, facts, written_to
 from etcd_dr.cli.process import stopped_by_signals
 from etcd_dr.cli.run import Place, Run, open_place
-from etcd_dr.cli.snapshots.show import choose_moment, only_trusted, parse_choice, usable_catalogue
+from etcd_dr.cli.snapshots.selection import choose_moment, only_trusted, parse_choice, usable_catalogue
 from etcd_dr.commands import SnapshotFetch
+from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, SnapshotFetchDocument
+from etcd_dr.documents.snapshots import SnapshotDocument
+from etcd_dr.domain.changes.change_log import Moment
 from etcd_dr.domain.cluster import LEFT_BY_34, EtcdVersion, outgrows_default_quota, restore_by_hand, restore_tool
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, Server
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.companions import CompanionFile
@@ -38,17 +39,16 @@ from etcd_dr.domain.text import moment as moment_words
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import FileSink, check_new_directory, whole_file
-from etcd_dr.wiring.toolset import make_decoder
+from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
 from etcd_dr.workflows.snapshots.companions import extract_companions, read_companions
 from etcd_dr.workflows.snapshots.stream import FetchedSnapshot, fetch_snapshot
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.changes.change_log import Moment
     from etcd_dr.workflows.changes.build import BuiltMoment
 
 
 _NAMED_BY_K3S = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
-"""Members of k3s and RKE2 are called after their node, with something behind it."""
+"""k3s and RKE2 name each member after its node, followed by eight hexadecimal digits."""
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 _BLOCK_BYTES = 1 << 20
 _RAISES_NOTHING = (
@@ -62,7 +62,7 @@ _LARGER_THAN_QUOTA = (
 )
 
 
-def fetch(run: Run, options: SnapshotFetch) -> None:
+def fetch(invocation: Run, options: SnapshotFetch) -> None:
     if options.to is None and (options.companions is None or options.raised):
         raise UsageError(
             "no destination was specified",
@@ -72,30 +72,33 @@ def fetch(run: Run, options: SnapshotFetch) -> None:
     files: FileSink = PartFiles()
     is_piped = options.to in _STANDARD_OUTPUT
     if is_piped:
-        _refuse_terminal(run.process.stdout)
-        files = _StandardOutput(run.process.stdout)
-        run = replace(run, process=replace(run.process, stdout=run.stderr))
+        _refuse_terminal(invocation.process.stdout)
+        files = _StandardOutput(invocation.process.stdout)
+        invocation = replace(invocation, process=replace(invocation.process, stdout=invocation.stderr))
     elif options.to is not None:
         check_file(Path(options.to))
-    with stopped_by_signals() as switch, open_place(run, run.context(switch)) as place:
-        catalogue = usable_catalogue(place, options.trust_unsigned)
-        moment = choose_moment(run, place, catalogue, selector)
-        beside = _companions(place, moment.snapshot, options.companions) if options.companions is not None else ()
+    with stopped_by_signals() as cancellation, open_place(invocation, invocation.context(cancellation)) as access:
+        catalogue = usable_catalogue(access, options.trust_unsigned)
+        restore_point = choose_moment(invocation, access, catalogue, selector)
+        companions = (
+            _companions(access, restore_point.snapshot, options.companions) if options.companions is not None else ()
+        )
         fetched = None
         extracted: Sequence[Path] = ()
         if options.to is not None:
-            fetched = _fetch(run, place, moment, options, files=files, known=catalogue.snapshots)
+            fetched = _fetch(invocation, access, restore_point, options, files=files, known=catalogue.snapshots)
         if options.companions is not None:
-            extracted = extract_companions(beside, options.companions.absolute(), sink=PartFiles())
-    if is_piped and run.options.quiet and run.options.output is None:
+            extracted = extract_companions(companions, options.companions.absolute(), sink=PartFiles())
+    if is_piped and invocation.options.quiet and invocation.options.output is None:
         return
-    _answer(run, place, moment, fetched, extracted=extracted, catalogue=catalogue, is_piped=is_piped)
+    _answer(invocation, access, restore_point, fetched, extracted=extracted, catalogue=catalogue, is_piped=is_piped)
 
 
 @dataclass(frozen=True, slots=True)
 class _Fetched:
-    """A plain file. `built`: of what, where changes were put behind the snapshot. `raised_by`: 0 where its revisions
-    are as they were.
+    """A downloaded plain database file.
+
+    `built` is set if changes were applied to the base snapshot. `revision_bump` is 0 if the revision was not bumped.
     """
 
     path: Path
@@ -107,94 +110,109 @@ class _Fetched:
 
 
 def _answer(
-    run: Run,
-    place: Place,
-    moment: Moment,
+    invocation: Run,
+    access: Place,
+    restore_point: Moment,
     fetched: _Fetched | None,
     *,
     extracted: Sequence[Path],
     catalogue: Catalogue,
     is_piped: bool,
 ) -> None:
-    """Say what was fetched, and how the file is restored by hand."""
-    chosen = moment.snapshot
+    """Print the fetched files and the commands for a manual restore."""
+    snapshot = restore_point.snapshot
     built = fetched.built if fetched is not None else None
-    revision = fetched.revision if fetched is not None else chosen.summary.revision
-    raised_by = fetched.raised_by if fetched is not None else 0
+    revision = fetched.revision if fetched is not None else snapshot.summary.revision
+    revision_bump = fetched.raised_by if fetched is not None else 0
     restore = None
     if fetched is not None and not is_piped:
-        restore = _restore_by_hand(place, fetched, chosen, catalogue)
-    document = {
-        "snapshot": chosen,
-        "file": fetched and ("-" if is_piped else fetched.path),
-        "size_bytes": fetched and fetched.size_bytes,
-        "digest": fetched and fetched.digest,
-        "companions": extracted,
-        "restore_command": restore and restore.command,
-        "member_commands": restore.of_members if restore else {},
-        "moment": built and {"at": built.at, "revision": built.revision, "changes": built.changes},
-        "raised_by": raised_by,
-    }
+        restore = _restore_by_hand(access, fetched, snapshot, catalogue)
+
+    file = None
+    if fetched is not None:
+        file = "-" if is_piped else str(fetched.path)
+    built_document = None
+    if built is not None:
+        built_document = FetchedRestorePointDocument(at=built.at, revision=built.revision, changes=built.changes)
+    document = SnapshotFetchDocument(
+        snapshot=SnapshotDocument.of(snapshot),
+        file=file,
+        size_bytes=fetched.size_bytes if fetched is not None else None,
+        digest=fetched.digest if fetched is not None else None,
+        companions=tuple(map(str, extracted)),
+        restore_command=restore.command if restore is not None else None,
+        member_commands=restore.of_members if restore is not None else {},
+        moment=built_document,
+        raised_by=revision_bump,
+    )
 
     def rows() -> Iterator[tuple[str, Cell]]:
         if built is not None:
             yield "point in time", f"{moment_words(built.at)} (time of the last change)"
-            yield "built from", f"{chosen.id} and {count(built.changes, 'later change')}"
+            yield "built from", f"{snapshot.id} and {count(built.changes, 'later change')}"
         else:
-            yield "snapshot", str(chosen.id)
-        yield "revision", f"{revision}, bumped by {raised_by}" if raised_by else revision
+            yield "snapshot", str(snapshot.id)
+        yield "revision", f"{revision}, bumped by {revision_bump}" if revision_bump else revision
         if fetched is not None:
             yield "file", f"{'standard output' if is_piped else fetched.path}, {size(fetched.size_bytes)}"
-            yield "checksum", f"{fetched.digest}{'' if built or raised_by else ' (matches the manifest)'}"
+            yield "checksum", f"{fetched.digest}{'' if built or revision_bump else ' (matches the manifest)'}"
         if restore is not None:
             for name, command in (restore.of_members or {"": restore.command}).items():
                 yield f"restore {name}".rstrip(), (command, "whole")
             yield "", restore.note
-        if built is not None and outgrows_default_quota(built.size_bytes, snapshot_bytes=chosen.summary.database_bytes):
+        if built is not None and outgrows_default_quota(
+            built.size_bytes, snapshot_bytes=snapshot.summary.database_bytes
+        ):
             yield "quota", _LARGER_THAN_QUOTA
         yield from (("companion file", str(path)) for path in extracted)
 
-    run.answer(as_document(document), lambda: facts(rows()))
+    invocation.answer(document, lambda: facts(rows()))
 
 
 def fetch_file(
-    place: Place, snapshot: Snapshot, to: Path, *, overwrite: bool, files: FileSink | None = None
+    access: Place, snapshot: Snapshot, to: Path, *, overwrite: bool, files: FileSink | None = None
 ) -> FetchedSnapshot:
-    """Write the plain snapshot to a file. Raises as `fetch_snapshot`."""
+    """Download, decrypt and decompress a snapshot to a file."""
     return fetch_snapshot(
-        place.archive,
+        access.archive,
         snapshot.manifest,
         to.absolute(),
-        decoder=make_decoder(place.target.encryption, tools=place.target.tools),
+        decoder=make_decoder(access.target.encryption, tools=access.target.tools),
         files=files or PartFiles(),
         overwrite=overwrite,
     )
 
 
 def _fetch(
-    run: Run, place: Place, moment: Moment, options: SnapshotFetch, *, files: FileSink, known: Sequence[Snapshot]
+    invocation: Run,
+    access: Place,
+    restore_point: Moment,
+    options: SnapshotFetch,
+    *,
+    files: FileSink,
+    known: Sequence[Snapshot],
 ) -> _Fetched:
-    """Write the database of a moment to a file, or to standard output once it is built in scratch space.
+    """Write the restore point's database to a file or to standard output.
 
-    `known` are snapshots whose hashes it is compared with, where it has their revisions.
+    If changes must be applied, piped output is first built in scratch space. The database is checked against the hashes
+    of the `known` snapshots whose revisions it contains.
     """
     to = Path(options.to or "-")
     overwrite = options.overwrite
-    if not moment.segments and not options.raised:
-        file = fetch_file(place, moment.snapshot, to, overwrite=overwrite, files=files)
-        return _Fetched(file.path, file.size_bytes, file.digest, moment.snapshot.summary.revision)
-    from etcd_dr.wiring.toolset import ConfiguredToolset
-    from etcd_dr.workflows.changes.build import fetch_moment, open_moment
+    if not restore_point.segments and not options.raised:
+        file = fetch_file(access, restore_point.snapshot, to, overwrite=overwrite, files=files)
+        return _Fetched(file.path, file.size_bytes, file.digest, restore_point.snapshot.summary.revision)
+    from etcd_dr.workflows.changes.build import fetch_moment, open_moment  # Loads numpy.
 
-    ports = ConfiguredToolset(place.target, place.context, place.archive, environ=run.environment)
+    ports = ConfiguredToolset(access.target, access.context, access.archive, environ=invocation.environment)
     if options.raised:
-        from etcd_dr.workflows.recovery.raise_revisions import fetch_raised
+        from etcd_dr.workflows.recovery.raise_revisions import fetch_raised  # Loads numpy.
 
-        made = fetch_raised(moment, to.absolute(), ports=ports, files=files, overwrite=overwrite, known=known)
-        return _Fetched(made.path, made.size_bytes, made.digest, made.revision, made.built, made.by)
+        bumped = fetch_raised(restore_point, to.absolute(), ports=ports, files=files, overwrite=overwrite, known=known)
+        return _Fetched(bumped.path, bumped.size_bytes, bumped.digest, bumped.revision, bumped.built, bumped.by)
     if not isinstance(files, _StandardOutput):
         built = fetch_moment(
-            moment,
+            restore_point,
             to.absolute(),
             archive=ports.archive,
             decoder=ports.decoder,
@@ -203,18 +221,19 @@ def _fetch(
             known=known,
         )
         return _Fetched(built.path, built.size_bytes, built.digest, built.revision, built)
-    with open_moment(moment, ports=ports, known=known) as built, whole_file(files, to) as part:
-        with place.context.phase("writing", total_bytes=built.size_bytes), built.path.open("rb") as plain:
-            for block in place.context.follow(iter(lambda: plain.read(_BLOCK_BYTES), b"")):
+    with open_moment(restore_point, ports=ports, known=known) as built, whole_file(files, to) as part:
+        with access.context.phase("writing", total_bytes=built.size_bytes), built.path.open("rb") as plain:
+            for block in access.context.follow(iter(lambda: plain.read(_BLOCK_BYTES), b"")):
                 part.write(block)
         return _Fetched(built.path, built.size_bytes, built.digest, built.revision, built)
 
 
 @dataclass(frozen=True, slots=True)
 class _ByHand:
-    """The command that restores a file as a cluster of one member, and what to know of it.
+    """Instructions for restoring a file manually.
 
-    `of_members`: where there were several, the commands that restore all of them as one cluster, by their names.
+    `command` restores a single-member cluster. If the cluster had several voters, `member_commands` maps each member's
+    name to the command that restores it as part of the same cluster.
     """
 
     command: str
@@ -222,19 +241,20 @@ class _ByHand:
     of_members: Mapping[str, str] = field(default_factory=dict)
 
 
-def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalogue: Catalogue) -> _ByHand:
-    """Return how whoever runs this etcd restores the file, else how etcd's own tool does.
+def _restore_by_hand(access: Place, fetched: _Fetched, snapshot: Snapshot, catalogue: Catalogue) -> _ByHand:
+    """Return restore instructions for the platform's own tool, or for etcd's tool if the platform has no restore
+    command.
 
-    By how much etcd's own tool is to raise revisions, a recovery would choose by the same catalogue.
+    The revision bump is calculated from the catalog, as it is during a recovery.
     """
     file = quote(str(fetched.path))
-    if own := _own_restore(fetched.path, snapshot, place.target.server):
-        command, note = own
+    if platform_restore := _own_restore(fetched.path, snapshot, access.target.server):
+        command, note = platform_restore
         return _ByHand(command, note if fetched.raised_by else f"{_RAISES_NOTHING} {note}")
-    server = EtcdVersion.parse(snapshot.summary.etcd_version or "")
-    bump = bump_for(fetched.revision, snapshots=catalogue.snapshots, until=place.context.clock.now())
-    program, options = restore_by_hand(server, bump_revision=bump)
-    left = f" {LEFT_BY_34}." if restore_tool(server) == "etcdctl" else ""
+    version = EtcdVersion.parse(snapshot.summary.etcd_version or "")
+    bump = bump_for(fetched.revision, snapshots=catalogue.snapshots, until=access.context.clock.now())
+    program, options = restore_by_hand(version, bump_revision=bump)
+    legacy_note = f" {LEFT_BY_34}." if restore_tool(version) == "etcdctl" else ""
     command = " ".join(
         [f"{program} snapshot restore {file} --data-dir NEW-DIRECTORY", *(() if fetched.raised_by else options)]
     )
@@ -244,26 +264,26 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
         note = "The command bumps the revision to prevent Kubernetes watchers and caches from missing changes."
     else:
         note = (
-            f"etcd {server} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
+            f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
             "file with --raised. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
             f"--bump-revision {bump} --mark-compacted."
         )
     topology = snapshot.manifest.topology
-    token = f"restored-{place.context.clock.now():%Y%m%dT%H%M%SZ}"
+    token = f"restored-{access.context.clock.now():%Y%m%dT%H%M%SZ}"
     if sum(not member.is_learner for member in topology) < 2:
-        return _ByHand(command, note + left)
-    of_members = {name: " ".join([command, *words]) for name, words in membership_options(topology, token).items()}
-    together = (
+        return _ByHand(command, note + legacy_note)
+    member_commands = {name: " ".join([command, *flags]) for name, flags in membership_options(topology, token).items()}
+    cluster_steps = (
         "Copy the file to every node. Stop etcd on all nodes and move the old data aside. On each node, run the "
         "restore command for its member. Then start etcd on all nodes."
     )
-    return _ByHand(command, f"{note}{left} {together}", of_members)
+    return _ByHand(command, f"{note}{legacy_note} {cluster_steps}", member_commands)
 
 
 def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple[str, str] | None:
-    """Return the command of who runs this etcd and restores it in a way of its own, and what to know; None: etcd's tool does.
+    """Return the restore command and a note for Talos, k0s, k3s or RKE2, or None for other platforms.
 
-    `server` is that of the configuration, if it names one of k3s or RKE2.
+    `server` is the distribution's server from the configuration, if there is one.
     """
     manifest = snapshot.manifest
     if manifest.source.platform == "talos":
@@ -276,7 +296,10 @@ def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple
         )
     if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
         return (
-            f"cp {quote(str(file))} k0s/etcd-snapshot.db && (cd k0s && tar -czf ../raised.tar.gz *) && k0s restore raised.tar.gz",
+            (
+                f"cp {quote(str(file))} k0s/etcd-snapshot.db && (cd k0s && tar -czf ../raised.tar.gz *) && "
+                "k0s restore raised.tar.gz"
+            ),
             (
                 "Run this command on a new controller, with the backup extracted to k0s/. Then rejoin the other "
                 "controllers. For the full procedure, see `etcd-dr docs restore-an-external-backup`."
@@ -295,12 +318,12 @@ def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple
 
 
 def _server_of(file: Path, manifest: Manifest) -> Server | None:
-    """Return whose etcd a snapshot is of, by its members and by what k3s and RKE2 keep in it; None: of neither."""
-    is_known = manifest.source.platform == "k3s"
-    if not is_known and not any(_NAMED_BY_K3S.fullmatch(member.name) for member in manifest.topology):
+    """Detect k3s or RKE2 from a snapshot's member names and keys. Return None for other platforms."""
+    is_k3s = manifest.source.platform == "k3s"
+    if not is_k3s and not any(_NAMED_BY_K3S.fullmatch(member.name) for member in manifest.topology):
         return None
     keys = [key for key, _ in boltdb.records_with(file, (b"/bootstrap/", b".node-password."))]
-    if not is_known and not keys:
+    if not is_k3s and not keys:
         return None
     return Server(RKE2 if any(key.endswith(b".node-password.rke2") for key in keys) else K3S)
 
@@ -316,9 +339,9 @@ def _refuse_terminal(stream: TextIO) -> None:
 
 
 def check_file(to: Path) -> None:
-    """Raise UsageError for a device, a pipe or a socket, in whose place a file would be put."""
+    """Raise UsageError if the destination is a device, pipe or socket, because a regular file would replace it."""
     try:
-        mode = os.stat(to).st_mode  # noqa: PTH116 - as it says, links are followed
+        mode = os.stat(to).st_mode  # noqa: PTH116 - follows symbolic links
     except (OSError, ValueError):
         return
     if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
@@ -333,7 +356,7 @@ def check_file(to: Path) -> None:
 
 
 class _StandardOutput:
-    """Implements ports.machine.FileSink and PartFile: bytes that are gone once they are written, but for the last ones."""
+    """A `FileSink` and `PartFile` that writes to standard output and withholds the last bytes until `commit`."""
 
     _HELD_BACK_BYTES = 512
 
@@ -343,7 +366,7 @@ class _StandardOutput:
 
     def begin_file(
         self,
-        destination: Path,  # noqa: ARG002 - nothing is there
+        destination: Path,  # noqa: ARG002 - required by the FileSink protocol
         *,
         overwrite: bool,  # noqa: ARG002
         expected_bytes: int = 0,  # noqa: ARG002
@@ -355,12 +378,12 @@ class _StandardOutput:
         raise AssertionError("standard output has no path")
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        waiting = self._held + bytes(data)
-        self._held = waiting[-self._HELD_BACK_BYTES :]
-        self._send(waiting[: -self._HELD_BACK_BYTES])
+        pending = self._held + bytes(data)
+        self._held = pending[-self._HELD_BACK_BYTES :]
+        self._send(pending[: -self._HELD_BACK_BYTES])
 
     def flush_ahead(self) -> None:
-        """Nothing waits here."""
+        """Do nothing, because every write is already flushed."""
 
     def commit(self) -> Path:
         self._send(self._held)
@@ -375,15 +398,15 @@ class _StandardOutput:
             self._stream.buffer.flush()
 
 
-def _companions(place: Place, chosen: Snapshot, directory: Path) -> tuple[CompanionFile, ...]:
-    """Return the companions, once it is sure that there are any and that the directory can take them."""
-    stored = chosen.manifest.companions
+def _companions(access: Place, snapshot: Snapshot, directory: Path) -> tuple[CompanionFile, ...]:
+    """Download the companion files, after checking that the snapshot has some and that the directory is usable."""
+    stored = snapshot.manifest.companions
     if stored is None:
         raise SnapshotNotFound(
             "the snapshot has no companion files, because none were configured when it was taken",
-            subject=str(chosen.id),
+            subject=str(snapshot.id),
             next_step="To store companion files with future snapshots, see `etcd-dr docs back-up-companion-files`.",
         )
     check_new_directory(directory.absolute())
-    decoder = make_decoder(place.target.encryption, tools=place.target.tools)
-    return read_companions(place.archive, chosen.id, stored, decoder=decoder)
+    decoder = make_decoder(access.target.encryption, tools=access.target.tools)
+    return read_companions(access.archive, snapshot.id, stored, decoder=decoder)

@@ -1,4 +1,4 @@
-"""`etcd-dr snapshot import`: take the snapshots of other tools into the store, from files or from objects beside ours."""
+"""The `etcd-dr snapshot import` command, which imports other tools' snapshots from local files or store objects."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from pathlib import Path
 from etcd_dr.cli.output import Cell, Page, facts, hint_block
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, open_place
+from etcd_dr.cli.snapshots.formatting import proven_word
 from etcd_dr.cli.snapshots.save import parse_labels
-from etcd_dr.cli.snapshots.show import proven_word
 from etcd_dr.commands import SnapshotImport
-from etcd_dr.domain.documents import as_document
+from etcd_dr.documents.snapshot_commands import ImportedFileDocument, RejectedImportDocument, SnapshotImportDocument
+from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.snapshots.selection import parse_moment
 from etcd_dr.domain.text import count, moment, size
 from etcd_dr.domain.watched.files import FoundFile, with_clocks
@@ -32,7 +33,7 @@ from etcd_dr.workflows.watched.import_file import (
 )
 
 
-def import_(run: Run, options: SnapshotImport) -> int:
+def import_(invocation: Run, options: SnapshotImport) -> int:
     if not options.files and not options.stored_object:
         raise UsageError(
             "no file was specified",
@@ -40,82 +41,104 @@ def import_(run: Run, options: SnapshotImport) -> int:
                 "Specify the file to import, for example:", ShellCommand("etcd-dr snapshot import ./snapshot.db")
             ),
         )
-    when = parse_moment(options.taken_at).moment if options.taken_at is not None else None
+    taken_at = parse_moment(options.taken_at).moment if options.taken_at is not None else None
     labels = parse_labels(options.label)
-    with stopped_by_signals() as switch, open_place(run, run.context(switch, is_awaited=False)) as place:
-        labels = {**place.target.labels, **labels}
-        order = ImportOrder(whoami(), taken_at=when, platform=options.platform, labels=labels)
-        outcomes, refused = _import(place, order, options.files or (), options.stored_object or ())
-    if not outcomes and not refused:
-        run.warn(
+    with (
+        stopped_by_signals() as cancellation,
+        open_place(invocation, invocation.context(cancellation, is_awaited=False)) as access,
+    ):
+        labels = {**access.target.labels, **labels}
+        request = ImportOrder(whoami(), taken_at=taken_at, platform=options.platform, labels=labels)
+        outcomes, rejected = _import(access, request, options.files or (), options.stored_object or ())
+    if not outcomes and not rejected:
+        invocation.warn(
             "nothing was imported, because there are no files to import under the specified prefix. "
             "A prefix for --object is relative to the root of the bucket or directory."
         )
-    document = {
-        "cluster": place.cluster,
-        "imported": [{"file": name, **as_document(outcome)} for name, outcome in outcomes],
-        "refused": [{"file": name, "code": error.code, "message": error.message} for name, error in refused],
-    }
+    document = SnapshotImportDocument(
+        cluster=access.cluster,
+        imported=tuple(_imported_file_document(name, outcome) for name, outcome in outcomes),
+        refused=tuple(
+            RejectedImportDocument(file=name, code=error.code, message=error.message) for name, error in rejected
+        ),
+    )
 
     def page() -> Page:
-        for number, (name, outcome) in enumerate(outcomes):
-            if number:
+        for index, (name, outcome) in enumerate(outcomes):
+            if index:
                 yield ""
             yield facts(_facts(name, outcome))
             for warning in outcome.warnings:
-                yield hint_block(run.paste.completed(warning), label="warning: ")
-        for name, error in refused:
+                yield hint_block(invocation.paste.completed(warning), label="warning: ")
+        for name, error in rejected:
             yield f"not imported: {name}: {error.message}"
             if isinstance(error, TimeUnknown):
-                yield hint_block(run.paste.completed(error.next_step), label="  next: ")
+                yield hint_block(invocation.paste.completed(error.next_step), label="  next: ")
 
-    run.answer(document, page)
-    return refused[0][1].exit_status if refused else 0
+    invocation.answer(document, page)
+    return rejected[0][1].exit_status if rejected else 0
+
+
+def _imported_file_document(name: str, outcome: ImportOutcome) -> ImportedFileDocument:
+    return ImportedFileDocument(
+        file=name,
+        snapshot=SnapshotDocument.of(outcome.snapshot),
+        is_new=outcome.is_new,
+        layers=outcome.layers,
+        warnings=outcome.warnings,
+    )
 
 
 def _import(
-    place: Place, order: ImportOrder, files: Iterable[Path], keys: Iterable[str]
+    access: Place, request: ImportOrder, files: Iterable[Path], keys: Iterable[str]
 ) -> tuple[list[tuple[str, ImportOutcome]], list[tuple[str, EtcdDrError]]]:
-    """Return what was imported and what was refused: among several, what is no snapshot does not end the rest."""
-    ports = place.ports.with_identities()
-    check_can_store(ports)  # what speaks against all files is said once, and not of each
+    """Import the files and objects, and return the successful and the rejected imports.
+
+    If several files or a prefix are specified, an invalid file does not stop the remaining imports.
+    """
+    ports = access.ports.with_identities()
+    check_can_store(ports)  # Report a problem that affects all files only once.
     outcomes: list[tuple[str, ImportOutcome]] = []
-    refused: list[tuple[str, EtcdDrError]] = []
-    several = [*files]
-    orders = _dated(order, _found(several))
-    for file in several:
-        catalogue = read_catalogue(place.archive)
+    rejected: list[tuple[str, EtcdDrError]] = []
+    paths = [*files]
+    requests = _dated(request, _found(paths))
+    for file in paths:
+        catalogue = read_catalogue(access.archive)
         try:
-            outcome = import_file(file, orders.get(str(file), order), catalogue, ports=ports)
+            outcome = import_file(file, requests.get(str(file), request), catalogue, ports=ports)
             outcomes.append((str(file), outcome))
         except (*NOT_A_SNAPSHOT, FileUnreadable) as error:
-            if len(several) == 1:
+            if len(paths) == 1:
                 raise
-            refused.append((str(file), error))
+            rejected.append((str(file), error))
+
     for key in keys:
-        stored = [*foreign_objects(place.store, key, layout=place.layout)] if key.endswith("/") else []
-        orders = _dated(order, (FoundFile(each.key, each.size_bytes, each.modified_at) for each in stored))
-        for each in [each.key for each in stored] if key.endswith("/") else [key]:
-            catalogue = read_catalogue(place.archive)
+        is_prefix = key.endswith("/")
+        objects = [*foreign_objects(access.store, key, layout=access.layout)] if is_prefix else []
+        requests = _dated(request, (FoundFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects))
+        object_keys = [entry.key for entry in objects] if is_prefix else [key]
+        for object_key in object_keys:
+            catalogue = read_catalogue(access.archive)
             try:
-                outcomes.append((each, import_object(each, orders.get(each, order), catalogue, ports=ports)))
+                outcome = import_object(object_key, requests.get(object_key, request), catalogue, ports=ports)
+                outcomes.append((object_key, outcome))
             except NOT_A_SNAPSHOT as error:
-                if each == key:
+                if object_key == key:
                     raise
-                refused.append((each, error))
-    return outcomes, refused
+                rejected.append((object_key, error))
+    return outcomes, rejected
 
 
 def _found(files: Iterable[Path]) -> Iterator[FoundFile]:
     for file in files:
-        with suppress(OSError, ValueError):  # importing it says what is wrong
-            facts = file.stat()
-            yield FoundFile(str(file), facts.st_size, datetime.fromtimestamp(facts.st_mtime, UTC))
+        with suppress(OSError, ValueError):  # The import itself reports the error.
+            file_stat = file.stat()
+            yield FoundFile(str(file), file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime, UTC))
 
 
-def _dated(order: ImportOrder, files: Iterable[FoundFile]) -> dict[str, ImportOrder]:
-    """Return the order for each file, with the clock that gave its name: several files together tell a time zone."""
-    return {file.name: replace(order, clock=file.clock) for file in with_clocks(files)}
+def _dated(request: ImportOrder, files: Iterable[FoundFile]) -> dict[str, ImportOrder]:
+    """Return an import request for each file. The time zone of the file names is inferred from all files together."""
+    return {file.name: replace(request, clock=file.clock) for file in with_clocks(files)}
 
 
 def _facts(name: str, outcome: ImportOutcome) -> Iterator[tuple[str, Cell]]:

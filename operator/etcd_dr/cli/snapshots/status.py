@@ -1,7 +1,7 @@
-"""`etcd-dr snapshot status`: examine a database by itself: a file, or any moment.
+"""The `etcd-dr snapshot status` command, which inspects a database file or the database at a point in time.
 
-A plain file is the common case, and scripts ask for many. So it is read without configuration, store and their libraries,
-which this module never loads; `verify` has the rest.
+Scripts run this command on many plain files, so that case has a fast path that does not load pydantic, the
+configuration or a store. `cli/snapshots/inspection.py` handles all other cases.
 """
 
 from __future__ import annotations
@@ -10,21 +10,21 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 from stat import S_ISREG
-from typing import TYPE_CHECKING
 
+from etcd_dr.boltdb import examine, padded_end
 from etcd_dr.cli.output import Page, Word, facts, hint_block, table
+from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.usage import usage_page
 from etcd_dr.commands import Meant, SnapshotStatus
-from etcd_dr.domain.text import count
+from etcd_dr.documents.file_status import file_status_document
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.database import DatabaseStatus, Examination
+from etcd_dr.domain.text import count, size
+from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, InspectedFile, recognise
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, UsageError
 
-if TYPE_CHECKING:
-    from etcd_dr.cli.run import Run
-    from etcd_dr.domain.database import DatabaseStatus, Examination
-    from etcd_dr.domain.watched.file_kind import FileKind, InspectedFile
 
-
-def status(run: Run, options: SnapshotStatus) -> int:
+def status(invocation: Run, options: SnapshotStatus) -> int:
     if options.file is None and (options.at, options.revision) == (None, None):
         raise UsageError(
             "missing argument 'FILE'",
@@ -37,35 +37,29 @@ def status(run: Run, options: SnapshotStatus) -> int:
             next_step="Specify either a file, or a time or revision.",
         )
     inspected = None
-    if options.file is not None and not options.full and run.options.said().keys() <= {"output", "quiet"}:
+    if options.file is not None and not options.full and invocation.options.said().keys() <= {"output", "quiet"}:
         inspected = _examine_plain(options.file)
     if inspected is None:
-        from etcd_dr.cli.snapshots.verify import examine_file, examine_moment
+        # Imported here to keep pydantic out of the fast path.
+        from etcd_dr.cli.snapshots.inspection import examine_file, examine_moment
 
-        meant = Meant(at=options.at, revision=options.revision)
-        inspected = (
-            examine_file(run, options.file, full=options.full)
-            if options.file is not None
-            else examine_moment(run, meant, full=options.full)
-        )
-    answer(run, inspected)
+        if options.file is not None:
+            inspected = examine_file(invocation, options.file, full=options.full)
+        else:
+            inspected = examine_moment(invocation, Meant(at=options.at, revision=options.revision), full=options.full)
+    answer(invocation, inspected)
     return 0 if inspected.examination.is_intact else SnapshotDamaged.exit_status
 
 
-def answer(run: Run, inspected: InspectedFile) -> None:
-    """Print what was found."""
-    from etcd_dr.domain.documents import as_document
-
-    run.answer(
-        lambda: as_document(inspected) | {"warnings": as_document(inspected.warnings)}, lambda: status_page(inspected)
-    )
+def answer(invocation: Run, inspected: InspectedFile) -> None:
+    invocation.answer(lambda: file_status_document(inspected), lambda: status_page(inspected))
 
 
 def _examine_plain(path: Path) -> InspectedFile | None:
-    """Return what a plain database file tells; None: it is something else, or cannot be examined, and `verify` says why."""
-    from etcd_dr.boltdb import examine
-    from etcd_dr.domain.watched.file_kind import InspectedFile
+    """Inspect a plain database file on the fast path.
 
+    Returns None if the file has another format or cannot be inspected. The regular path then reports any error.
+    """
     kind = plain_database(path)
     if kind is None:
         return None
@@ -77,34 +71,29 @@ def _examine_plain(path: Path) -> InspectedFile | None:
 
 
 def plain_database(path: Path) -> FileKind | None:
-    """Return what the file is if it is a database that nothing wraps."""
-    from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, recognise
-
+    """Return the file's kind if it is a database without compression, encryption or padding. Otherwise, return None."""
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # a pipe must not hold us up
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # Opening a FIFO must not block.
     except (OSError, ValueError):
         return None
     try:
-        facts = os.fstat(fd)
-        if not S_ISREG(facts.st_mode):
+        file_stat = os.fstat(fd)
+        if not S_ISREG(file_stat.st_mode):
             return None
-        head, tail = os.pread(fd, HEAD_BYTES, 0), os.pread(fd, TAIL_BYTES, max(0, facts.st_size - TAIL_BYTES))
+        head = os.pread(fd, HEAD_BYTES, 0)
+        tail = os.pread(fd, TAIL_BYTES, max(0, file_stat.st_size - TAIL_BYTES))
     except OSError:
         return None
     finally:
         os.close(fd)
-    kind = recognise(head=head, tail=tail, size_bytes=facts.st_size)
+    kind = recognise(head=head, tail=tail, size_bytes=file_stat.st_size)
     if kind.format not in (FileFormat.SNAPSHOT, FileFormat.DATABASE):
         return None
-    from etcd_dr.boltdb import padded_end
-
     return kind if padded_end(path) is None else None
 
 
 def status_page(inspected: InspectedFile) -> Page:
-    """Yield what a database file tells, for people."""
-    from etcd_dr.domain.text import count
-
+    """Yield the human-readable report for an inspected file."""
     examination = inspected.examination
     yield facts(_facts(inspected))
     for warning in inspected.warnings:
@@ -118,8 +107,13 @@ def status_page(inspected: InspectedFile) -> Page:
         yield "space usage was not calculated because the database is large. Use --full to calculate it"
     if examination.findings:
         rows = (
-            ((each.severity.value, "bad" if each.is_error else "doubtful"), each.code, each.where, each.detail)
-            for each in examination.findings
+            (
+                (damage.severity.value, "bad" if damage.is_error else "doubtful"),
+                damage.code,
+                damage.where,
+                damage.detail,
+            )
+            for damage in examination.findings
         )
         yield ["", table(("SEVERITY", "CODE", "LOCATION", "DETAIL"), rows)]
     if examination.suppressed_finding_count:
@@ -137,9 +131,6 @@ def _facts(inspected: InspectedFile) -> Iterator[tuple[str, str | Word]]:
 
 
 def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
-    from etcd_dr.domain.cluster import id_text
-    from etcd_dr.domain.text import size
-
     live = "" if status.live_key_count is None else f", {status.live_key_count} live (as reported by etcdutl 3.6)"
     yield "hash", f"{status.status_hash:x}"
     yield "revision", str(status.revision)
@@ -152,8 +143,8 @@ def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
         learner = ", learner" if member.is_learner else ""
         yield "member", f"{member.name or 'not started'} {id_text(member.id)}{learner} {' '.join(member.peer_urls)}"
     for alarm in status.alarms:
-        told = f"{alarm.kind} on member {id_text(alarm.member_id)} (stays active after a restore)"
-        yield "alarm", (told, "doubtful")
+        message = f"{alarm.kind} on member {id_text(alarm.member_id)} (stays active after a restore)"
+        yield "alarm", (message, "doubtful")
     yield "auth", "enabled" if status.auth_enabled else "disabled"
     storage = status.storage_version or "3.5 or older"
     yield "version", f"cluster {status.cluster_version or 'unknown'}, storage {storage}"
@@ -161,15 +152,13 @@ def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
 
 
 def _verdict(examination: Examination) -> str | Word:
-    from etcd_dr.domain.text import count
-
     if not examination.is_intact:
-        found = len(examination.errors) + examination.suppressed_finding_count
-        return (f"DAMAGED: {count(found, 'finding')}", "bad")
+        finding_count = len(examination.errors) + examination.suppressed_finding_count
+        return (f"DAMAGED: {count(finding_count, 'finding')}", "bad")
     trailer = {True: "valid", False: "INVALID", None: "not checked (use --full)"}[examination.trailer.matches]
-    told = (
+    message = (
         f"checksum {trailer}"
         if examination.trailer.present
         else "no checksum (normal for a file from a data directory)"
     )
-    return (f"intact: all pages read, {told}", "good")
+    return (f"intact: all pages read, {message}", "good")

@@ -1,6 +1,6 @@
-"""`etcd-dr snapshot undelete`: restores the snapshots that delete markers hide.
+"""The `etcd-dr snapshot undelete` command, which restores snapshots that are hidden by delete markers.
 
-The command only adds restore points, so it does not ask for confirmation.
+The command only adds restore points, so it does not prompt for confirmation.
 """
 
 from __future__ import annotations
@@ -11,20 +11,24 @@ from etcd_dr.cli.output import Page, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals
 from etcd_dr.cli.run import Run, open_place
 from etcd_dr.commands import SnapshotUndelete
-from etcd_dr.domain.documents import as_document
+from etcd_dr.documents.retention import SnapshotUndeleteDocument
+from etcd_dr.documents.snapshots import HiddenSnapshotDocument
 from etcd_dr.domain.retention.undelete import UndeletePlan
 from etcd_dr.domain.text import count, moment, table_age
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.undelete import prepare_undelete, undelete
 
 
-def undelete_snapshots(run: Run, options: SnapshotUndelete) -> None:
-    with stopped_by_signals() as switch, open_place(run, run.context(switch, with_events=False)) as place:
-        plan = prepare_undelete(place.archive)
+def undelete_snapshots(invocation: Run, options: SnapshotUndelete) -> None:
+    with (
+        stopped_by_signals() as cancellation,
+        open_place(invocation, invocation.context(cancellation, with_events=False)) as access,
+    ):
+        plan = prepare_undelete(access.archive)
         if plan is not None and plan.objects and not options.dry_run:
-            undelete(place.archive, plan)
-        url = place.store.url(place.layout.root)
-        now = place.context.clock.now()
+            undelete(access.archive, plan)
+        url = access.store.url(access.layout.root)
+        now = access.context.clock.now()
 
     def page() -> Page:
         if plan is None:
@@ -32,19 +36,19 @@ def undelete_snapshots(run: Run, options: SnapshotUndelete) -> None:
         elif not plan.objects:
             yield f"nothing to restore: no snapshot in {url} is hidden by a delete marker"
         else:
-            yield from _plan_page(run, plan, now=now, dry_run=options.dry_run)
+            yield from _plan_page(invocation, plan, now=now, dry_run=options.dry_run)
 
-    document = {
-        "cluster": place.cluster,
-        "store": url,
-        "dry_run": options.dry_run,
-        "snapshots": plan.snapshots[::-1] if plan else (),
-        "objects": sorted(hidden.key for hidden in plan.objects) if plan else (),
-    }
-    run.answer(as_document(document), page)
+    document = SnapshotUndeleteDocument(
+        cluster=access.cluster,
+        store=url,
+        dry_run=options.dry_run,
+        snapshots=tuple(map(HiddenSnapshotDocument.of, reversed(plan.snapshots))) if plan else (),
+        objects=sorted(hidden.key for hidden in plan.objects) if plan else [],
+    )
+    invocation.answer(document, page)
 
 
-def _plan_page(run: Run, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
+def _plan_page(invocation: Run, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
     if plan.snapshots:
         rows = (
             (snapshot.snapshot_id, table_age(snapshot.taken_at, now=now), moment(snapshot.hidden_at))
@@ -60,7 +64,7 @@ def _plan_page(run: Run, plan: UndeletePlan, *, now: datetime, dry_run: bool) ->
         return
     yield f"restored {totals}"
     yield hint_block(
-        run.paste.completed(
+        invocation.paste.completed(
             hint(
                 "Find out who deleted the objects, and revoke those credentials. Then verify the snapshots:",
                 ShellCommand("etcd-dr snapshot verify --all"),

@@ -1,0 +1,40 @@
+"""The JSON output of `etcd-dr keygen` and `etcd-dr snapshot sign`."""
+
+from __future__ import annotations
+
+from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.records import VerificationDocument
+from etcd_dr.documents.snapshots import SnapshotDocument
+from etcd_dr.documents.verification import SkippedVerificationDocument
+
+
+class PublicKeyDocument(JsonDocument):
+    file: str
+    public_key: str
+
+
+class SigningKeyDocument(JsonDocument):
+    file: str
+    public_key_file: str
+    signer: str
+
+
+class EncryptionKeyDocument(JsonDocument):
+    file: str
+    recipient: str
+
+
+class SigningResultDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    is_signed: bool
+    problem: str | None
+    proofs: tuple[VerificationDocument, ...]
+    not_made: tuple[SkippedVerificationDocument, ...]
+
+
+class SnapshotSignDocument(JsonDocument):
+    cluster: str
+    dry_run: bool
+    snapshots: tuple[SigningResultDocument, ...]
+    signed_before: tuple[str, ...]
+    removed: tuple[str, ...]

@@ -1,0 +1,114 @@
+"""The JSON output of `etcd-dr snapshot pin`, `unpin`, `prune`, `delete` and `undelete`."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from etcd_dr.documents.base import JsonDocument, Timestamp
+from etcd_dr.documents.changes import TimeRangeDocument
+from etcd_dr.documents.records import PinDocument
+from etcd_dr.documents.snapshots import HiddenSnapshotDocument, SnapshotDocument
+from etcd_dr.domain.changes.retention import SegmentRemoval
+from etcd_dr.domain.retention.policy import KeepReason, ReasonCode, RetentionDecision
+
+
+class SnapshotPinDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    pin: PinDocument
+    dry_run: bool
+
+
+class SnapshotUnpinDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    was_pinned: bool
+    dry_run: bool
+
+
+class RetentionReasonDocument(JsonDocument):
+    code: ReasonCode
+    detail: str
+
+    @classmethod
+    def of(cls, reason: KeepReason) -> Self:
+        return cls(code=reason.code, detail=reason.detail)
+
+
+class RetentionDecisionDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    is_kept: bool
+    is_removed: bool
+    spared_because: str | None
+    reasons: tuple[RetentionReasonDocument, ...]
+
+    @classmethod
+    def of(cls, decision: RetentionDecision, *, is_removed: bool, spared_because: str | None) -> Self:
+        return cls(
+            snapshot=SnapshotDocument.of(decision.snapshot),
+            is_kept=decision.is_kept,
+            is_removed=is_removed,
+            spared_because=spared_because,
+            reasons=tuple(map(RetentionReasonDocument.of, decision.reasons)),
+        )
+
+
+class InterruptedUploadDocument(JsonDocument):
+    name: str
+    action: str
+    reason: str
+
+
+class SegmentRemovalDocument(JsonDocument):
+    stretch: str
+    until: Timestamp
+    segments: int
+    size_bytes: int
+    reason: str
+
+    @classmethod
+    def of(cls, removal: SegmentRemoval) -> Self:
+        return cls(
+            stretch=str(removal.stretch),
+            until=removal.segments[-1].name.until,
+            segments=len(removal.segments),
+            size_bytes=removal.size_bytes,
+            reason=removal.reason,
+        )
+
+
+class SnapshotPruneDocument(JsonDocument):
+    cluster: str
+    dry_run: bool
+    decisions: tuple[RetentionDecisionDocument, ...]
+    uploads: tuple[InterruptedUploadDocument, ...]
+    changes: tuple[SegmentRemovalDocument, ...]
+    unreadable: tuple[str, ...]
+    freed_bytes: int
+
+
+class SnapshotDeleteDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    freed_bytes: int
+    dry_run: bool
+    moments_lost: tuple[TimeRangeDocument, ...]
+
+
+class MissingSnapshotDeleteDocument(JsonDocument):
+    id: str
+    was_vanished: bool
+    freed_bytes: int
+    dry_run: bool
+
+
+class BrokenSnapshotDeleteDocument(JsonDocument):
+    id: str
+    fault: str
+    freed_bytes: int
+    dry_run: bool
+
+
+class SnapshotUndeleteDocument(JsonDocument):
+    cluster: str
+    store: str
+    dry_run: bool
+    snapshots: tuple[HiddenSnapshotDocument, ...]
+    objects: list[str]

@@ -1,0 +1,101 @@
+"""The JSON output of `etcd-dr snapshot save`, `fetch` and `import`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Self
+
+from etcd_dr.documents.base import JsonDocument, Seconds, Timestamp
+from etcd_dr.documents.records import VerificationDocument
+from etcd_dr.documents.snapshots import SnapshotDocument
+from etcd_dr.domain.database import DatabaseCopy
+from etcd_dr.domain.digest import Digest
+
+
+class FailedAttemptDocument(JsonDocument):
+    member: str
+    endpoint: str
+    code: str
+    reason: str
+    duration_seconds: Seconds
+
+
+class SavePhaseDocument(JsonDocument):
+    name: str
+    seconds: Seconds
+    bytes: int
+
+
+class SnapshotSaveDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    url: str
+    proofs: tuple[VerificationDocument, ...]
+    warnings: tuple[str, ...]
+    failed_attempts: tuple[FailedAttemptDocument, ...]
+    phases: tuple[SavePhaseDocument, ...]
+    duration_seconds: Seconds
+
+
+class DatabaseCopyDocument(JsonDocument):
+    node: str
+    bytes: int
+    revision: int | None
+    consistent_index: int | None
+    problem: str | None
+
+    @classmethod
+    def of(cls, copy: DatabaseCopy) -> Self:
+        return cls(
+            node=copy.address,
+            bytes=copy.size_bytes,
+            revision=copy.status.current_revision if copy.status is not None else None,
+            consistent_index=copy.status.consistent_index if copy.status is not None else None,
+            problem=copy.problem or None,
+        )
+
+
+class DisasterCopyDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    url: str
+    is_new: bool
+    proofs: tuple[VerificationDocument, ...]
+    warnings: tuple[str, ...]
+    copies: tuple[DatabaseCopyDocument, ...]
+
+
+class FetchedRestorePointDocument(JsonDocument):
+    at: Timestamp
+    revision: int
+    changes: int
+
+
+class SnapshotFetchDocument(JsonDocument):
+    snapshot: SnapshotDocument
+    file: str | None
+    size_bytes: int | None
+    digest: Digest | None
+    companions: tuple[str, ...]
+    restore_command: str | None
+    member_commands: Mapping[str, str]
+    moment: FetchedRestorePointDocument | None
+    raised_by: int
+
+
+class ImportedFileDocument(JsonDocument):
+    file: str
+    snapshot: SnapshotDocument
+    is_new: bool
+    layers: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+
+class RejectedImportDocument(JsonDocument):
+    file: str
+    code: str
+    message: str
+
+
+class SnapshotImportDocument(JsonDocument):
+    cluster: str
+    imported: tuple[ImportedFileDocument, ...]
+    refused: tuple[RejectedImportDocument, ...]

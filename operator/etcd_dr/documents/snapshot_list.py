@@ -1,0 +1,63 @@
+"""The JSON output of `etcd-dr snapshot list`."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.changes import ChangeLogCoverageDocument
+from etcd_dr.documents.snapshots import (
+    CautionDocument,
+    HiddenCheckFailureDocument,
+    HiddenSnapshotDocument,
+    NeededKeyDocument,
+    SnapshotDocument,
+    UncommittedEntryDocument,
+    UnreadableEntryDocument,
+    VanishedSnapshotDocument,
+)
+from etcd_dr.domain.snapshots.cautions import Caution
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+
+
+class ListedSnapshotDocument(SnapshotDocument):
+    caution: CautionDocument | None
+
+    @classmethod
+    def with_caution(cls, snapshot: Snapshot, caution: Caution | None) -> Self:
+        return cls(
+            **dict(SnapshotDocument.of(snapshot)), caution=CautionDocument.of(caution) if caution is not None else None
+        )
+
+
+class HiddenWarningDocument(JsonDocument):
+    code: str
+    summary: str
+    next_step: str
+
+
+class NearbyClusterDocument(JsonDocument):
+    cluster: str
+    store: str
+
+
+class SnapshotListDocument(JsonDocument):
+    """A cluster's snapshots, newest first, and the other entries in its store.
+
+    Snapshots without a trusted signature are listed separately in `unsigned`, so that a script that uses the first item
+    of `snapshots` never selects an untrusted snapshot.
+    """
+
+    cluster: str
+    store: str
+    snapshots: tuple[ListedSnapshotDocument, ...]
+    unsigned: tuple[SnapshotDocument, ...]
+    vanished: tuple[VanishedSnapshotDocument, ...]
+    hidden: tuple[HiddenSnapshotDocument, ...]
+    hidden_check_failure: HiddenCheckFailureDocument | None
+    unreadable: tuple[UnreadableEntryDocument, ...]
+    uncommitted: tuple[UncommittedEntryDocument, ...]
+    hidden_warning: HiddenWarningDocument | None
+    elsewhere: tuple[NearbyClusterDocument, ...]
+    needed_keys: tuple[NeededKeyDocument, ...]
+    changes: ChangeLogCoverageDocument | None
