@@ -25,9 +25,7 @@ class ListedSnapshotDocument(SnapshotDocument):
 
     @classmethod
     def with_caution(cls, snapshot: Snapshot, caution: Caution | None) -> Self:
-        return cls(
-            **dict(SnapshotDocument.of(snapshot)), caution=CautionDocument.of(caution) if caution is not None else None
-        )
+        return cls.of(snapshot, caution=CautionDocument.of(caution) if caution is not None else None)
 
 
 class HiddenWarningDocument(JsonDocument):

@@ -47,9 +47,9 @@ class SnapshotDocument(JsonDocument):
     signature: SignatureDocument
 
     @classmethod
-    def of(cls, snapshot: Snapshot) -> Self:
+    def of(cls, snapshot: Snapshot, **subclass_fields: object) -> Self:
         return cls(
-            id=str(snapshot.id),
+            id=snapshot.summary.id,
             cluster=snapshot.summary.cluster,
             taken_at=snapshot.taken_at,
             reason=snapshot.summary.reason,
@@ -68,6 +68,7 @@ class SnapshotDocument(JsonDocument):
             etcd_version=snapshot.summary.etcd_version,
             member=snapshot.summary.member_name,
             signature=SignatureDocument.of(snapshot.vouching),
+            **subclass_fields,
         )
 
 
