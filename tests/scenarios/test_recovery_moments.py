@@ -15,7 +15,8 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.cli.output import Screen
-from etcd_dr.cli.recovery.wizard import Questions, agree_on_plan
+from etcd_dr.cli.recovery.prompts import Questions
+from etcd_dr.cli.recovery.wizard import agree_on_plan
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.observation import Answer, Observation

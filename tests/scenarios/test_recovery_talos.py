@@ -20,7 +20,7 @@ import pytest
 from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
 from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.cli.output import Screen
-from etcd_dr.cli.recovery.pages import RunPage
+from etcd_dr.cli.recovery.result_pages import RunPage
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import DATABASE
 from etcd_dr.domain.nodes import talos

@@ -1,14 +1,14 @@
-"""The command `etcd-dr`: one module for each group of commands, and what they share.
+"""The `etcd-dr` command-line interface.
 
-- A command reads its options, calls one workflow, prints one answer and returns an exit status. It holds no rules.
-- A command loads what it uses. `commands` has its options; its module is imported when it runs.
-  In `run`, `process` and `output`, which every command loads, a library is imported by the method that needs it.
-- Help and shell completion import click and `commands`, but no command's module.
-- Answers go to standard output, everything else (progress, log lines, errors) to standard error.
-- Every error ends in `program`, and is printed with what happened, what to do next and the exit status of its class
-  (docs/reference/exit-statuses.md); nothing else prints an error or exits.
-- JSON and YAML answers are a promise (docs/reference/json-output.md); tables are for people and may change.
-- Text from a bucket, a member or a file is escaped before it reaches a terminal.
+- A command reads its options, calls one workflow, prints one result and returns an exit status. It contains no business
+  logic.
+- Options are declared in `commands`, and a command's module is imported only when the command runs. Modules that every
+  command loads must import heavy libraries lazily.
+- Help and shell completion import click and `commands`, but no command implementation.
+- Results go to standard output. Progress, logs and errors go to standard error.
+- Only `program` prints errors and exits. The error class determines the exit status (docs/reference/exit-statuses.md).
+- JSON and YAML output is a stable interface (docs/reference/json-output.md). Table output may change.
+- Text from a bucket, a member or a file is escaped before it is written to a terminal.
 """
 
 from __future__ import annotations
@@ -17,33 +17,37 @@ import gc
 import os
 import sys
 
-COMPLETE_VARIABLE = "_ETCD_DR_COMPLETE"
-
 
 def main() -> None:
-    """Carry out the command that this process was called with, and end with its status."""
-    gc.set_threshold(100_000)  # nothing that is loaded is garbage, and looking for it takes a tenth of a short command
-    if instruction := os.environ.get(COMPLETE_VARIABLE):
+    """Run the command in `sys.argv` and exit with its status."""
+    # Imports create no garbage, but at the default threshold, collection takes 10% of a short command's time.
+    gc.set_threshold(100_000)
+
+    # The imports in this module are deferred so that help and completion load only click.
+    if instruction := os.environ.get("_ETCD_DR_COMPLETE"):
         from etcd_dr.cli.completion import complete
 
         sys.exit(complete(instruction))
     if _print_help(sys.argv[1:]):
         os._exit(0)  # click has flushed the help, and there is nothing to clean up.
-    os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"  # they would be looked for among all installed packages
-    from etcd_dr.cli import program
 
-    program.main()
+    os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"  # Plugin discovery would scan every installed package.
+    from etcd_dr.cli.program import run_and_exit
+
+    run_and_exit(program_name())
 
 
 def program_name() -> str:
-    """Return the name for help texts. kubectl finds a plugin by its file name, with an underscore for each dash."""
+    """Return the program name for help output, which depends on whether etcd-dr runs as a kubectl plugin."""
+    # In the file name of a kubectl plugin, an underscore represents a dash.
     return "kubectl etcd-dr" if sys.argv[0].rpartition("/")[2] == "kubectl-etcd_dr" else "etcd-dr"
 
 
 def _print_help(args: list[str]) -> bool:
-    """Print the help for `[COMMAND]... --help` without importing `program`, which saves a fifth of the time.
+    """Print the help if the arguments are `[COMMAND]... --help`, and return whether it was printed.
 
-    Returns False for any other command line and after any error. `program` handles both.
+    This fast path saves about 20% of the run time by not importing `program`, which handles all other command lines and
+    reports any errors.
     """
     if args[-1:] not in (["--help"], ["-h"]) or not all(word.isalpha() for word in args[:-1]):
         return False

@@ -1,4 +1,4 @@
-"""`python -m etcd_dr.cli`: the command where its script is not installed."""
+"""Entry point for `python -m etcd_dr.cli`."""
 
 from etcd_dr.cli import main
 

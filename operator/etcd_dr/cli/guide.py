@@ -3,59 +3,58 @@
 from __future__ import annotations
 
 import platform
+import signal
+import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from shutil import which
+from typing import TYPE_CHECKING
 
 from etcd_dr import __version__
 from etcd_dr.cli.output import Page, hint_block, table
 from etcd_dr.cli.run import Run
 from etcd_dr.commands import Docs
+from etcd_dr.documents.guide import ManualEntryDocument, ManualIndexDocument, ManualPageDocument, VersionDocument
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.manual import Manual, ManualPage
 
-_NOT_RUN = (126, 127)  # what a shell ends with when it cannot run the command
+_NOT_RUN = (126, 127)  # The shell's exit statuses for "not executable" and "not found".
 
 
-def version(run: Run) -> None:
-    run.answer(versions, lambda: run.screen.write(version_text()))
+def version(invocation: Run) -> None:
+    document = VersionDocument(
+        version=__version__,
+        python=platform.python_version(),
+        platform=platform.platform(),
+        libraries=_library_versions(),
+    )
+    invocation.answer(document, lambda: invocation.screen.write(_format_versions(document)))
 
 
-def version_text() -> str:
-    """Return the versions of etcd-dr, of Python and of the libraries that matter, for people."""
-    found = versions()
-    libraries = ", ".join(f"{name} {version}" for name, version in found["libraries"].items())
-    return f"etcd-dr {found['version']}\nPython {found['python']} on {found['platform']}\n{libraries}\n"
-
-
-def versions() -> dict[str, Any]:
-    """Return the versions as `version -o json` has them."""
-    return {
-        "version": __version__,
-        "python": platform.python_version(),
-        "platform": platform.platform(),
-        "libraries": _library_versions(),
-    }
+def _format_versions(document: VersionDocument) -> str:
+    libraries = ", ".join(f"{name} {version}" for name, version in document.libraries.items())
+    return f"etcd-dr {document.version}\nPython {document.python} on {document.platform}\n{libraries}\n"
 
 
 def _library_versions() -> dict[str, str]:
-    """Return what the libraries' own descriptions say.
+    """Return the installed versions of the main dependencies.
 
-    `importlib.metadata` says the same, and reads the whole text with all that mail can be to get one line.
+    This is faster than `importlib.metadata`, which runs an email parser over each METADATA file.
     """
-    found = dict.fromkeys(("boto3", "grpcio", "protobuf", "pydantic", "pyrage", "zstandard"), "missing")
-    for place in reversed(sys.path):  # what stands first is what is imported
+    versions = dict.fromkeys(("boto3", "grpcio", "protobuf", "pydantic", "pyrage", "zstandard"), "missing")
+    for directory in reversed(sys.path):  # Earlier entries take precedence, as they do for imports.
         try:
-            names = [path.name for path in Path(place).iterdir()]
+            names = [path.name for path in Path(directory).iterdir()]
         except OSError:
             continue
         for name in names:
             library, separator, _ = name.partition("-")
-            if library in found and separator and name.endswith(".dist-info"):
-                found[library] = _stated_version(Path(place, name, "METADATA")) or found[library]
-    return found
+            if library in versions and separator and name.endswith(".dist-info"):
+                versions[library] = _stated_version(Path(directory, name, "METADATA")) or versions[library]
+    return versions
 
 
 def _stated_version(file: Path) -> str:
@@ -66,34 +65,39 @@ def _stated_version(file: Path) -> str:
         return ""
 
 
-def docs(run: Run, options: Docs) -> None:
+def docs(invocation: Run, options: Docs) -> None:
+    # Deferred because `version` must not load any adapters.
     from etcd_dr.adapters.manual import Manual
 
     manual = Manual.installed()
     if not options.words:
-        run.answer({"pages": list(map(_named, manual.pages))}, lambda: _contents(manual))
+        invocation.answer(_index_document(manual.pages), lambda: _contents(manual))
         return
-    question = " ".join(options.words)
-    found = manual.find(question)
-    if len(found) > 1:
-        rows = [(f"etcd-dr docs {each.name}", ": ".join(filter(None, (each.page_title, each.title)))) for each in found]
-        run.answer({"pages": list(map(_named, found))}, table(["COMMAND", "TOPIC"], rows))
+
+    query = " ".join(options.words)
+    matches = manual.find(query)
+    if len(matches) > 1:
+        rows = [
+            (f"etcd-dr docs {page.name}", ": ".join(filter(None, (page.page_title, page.title)))) for page in matches
+        ]
+        invocation.answer(_index_document(matches), table(["COMMAND", "TOPIC"], rows))
     else:
-        [page] = found
-        run.answer({**_named(page), "text": page.text}, lambda: _show(run, page))
+        [page] = matches
+        document = ManualPageDocument(name=page.name, title=page.title, text=page.text)
+        invocation.answer(document, lambda: _show(invocation, page))
     # The note comes last, because a long page would scroll it off the screen.
-    if unmentioned := " or ".join(map(repr, manual.unmentioned_words(question))):
-        run.note(f"note: no page mentions {unmentioned}. The output shows the closest match.")
+    if unmentioned := " or ".join(map(repr, manual.unmentioned_words(query))):
+        invocation.note(f"note: no page mentions {unmentioned}. The output shows the closest match.")
 
 
-def _named(page: ManualPage) -> dict[str, str]:
-    return {"name": page.name, "title": page.title}
+def _index_document(pages: Iterable[ManualPage]) -> ManualIndexDocument:
+    return ManualIndexDocument(pages=[ManualEntryDocument(name=page.name, title=page.title) for page in pages])
 
 
 def _contents(manual: Manual) -> Page:
-    width = max(len(each.name) for each in manual.pages)
+    width = max(len(page.name) for page in manual.pages)
     for heading, pages in manual.contents():
-        yield [f"{heading}:", *(f"  {each.name:{width}}  {each.title}" for each in pages), ""]
+        yield [f"{heading}:", *(f"  {page.name:{width}}  {page.title}" for page in pages), ""]
     yield hint_block(
         hint(
             "To read a page or search the manual, specify a page name or keywords:",
@@ -104,42 +108,46 @@ def _contents(manual: Manual) -> Page:
     )
 
 
-def _show(run: Run, page: ManualPage) -> None:
-    if not run.screen.is_terminal:
-        run.screen.write(page.text)
+def _show(invocation: Run, page: ManualPage) -> None:
+    if not invocation.screen.is_terminal:
+        invocation.screen.write(page.text)
         return
+
+    # rich is slow to import and is needed only on a terminal.
     from rich.console import Console
     from rich.markdown import Markdown
 
-    console = Console(file=run.screen.stream, width=run.screen.width, height=25, highlight=False, emoji=False)
+    console = Console(
+        file=invocation.screen.stream, width=invocation.screen.width, height=25, highlight=False, emoji=False
+    )
     with console.capture() as capture:
         console.print(Markdown(page.text, hyperlinks=False))
-    drawn = "\n".join(line.rstrip() for line in capture.get().split("\n"))
-    if not _is_paged(drawn, run):
-        run.screen.write(drawn)
+    rendered = "\n".join(line.rstrip() for line in capture.get().split("\n"))
+    if not _is_paged(rendered, invocation):
+        invocation.screen.write(rendered)
 
 
-def _is_paged(text: str, run: Run) -> bool:
-    """Show a text through the user's pager, as git does, and say whether there was one.
+def _is_paged(text: str, invocation: Run) -> bool:
+    """Display text in the user's pager, and return False if no pager could be used.
 
-    Without PAGER it is less; an empty one means none. LESS=FRX, where it is not set: what fits on the screen is only
-    printed, colours stay colours, and the text stays on the screen.
+    As in git, the default pager is less, and an empty PAGER disables paging. LESS defaults to FRX, which prints short
+    text without paging, preserves colors and leaves the text on the screen.
     """
-    import signal
-    import subprocess
-    from shutil import which
-
-    pager = run.environment.get("PAGER", "less -R" if which("less", path=run.environment.get("PATH")) else "")
-    if not pager.strip() or not run.screen.can_redraw:
+    pager = invocation.environment.get(
+        "PAGER", "less -R" if which("less", path=invocation.environment.get("PATH")) else ""
+    )
+    if not pager.strip() or not invocation.screen.can_redraw:
         return False
-    run.process.stdout.flush()
-    # Ctrl-C belongs to the pager: less ends a search with it, and would be left alone with the terminal.
-    before = signal.signal(signal.SIGINT, lambda *_: None)
+    invocation.process.stdout.flush()
+    # less uses Ctrl-C to cancel a search. If this process exited, it would orphan the pager on the terminal.
+    previous_handler = signal.signal(signal.SIGINT, lambda *_: None)
     try:
-        environment = {"LESS": "FRX", **run.environment}
+        environment = {"LESS": "FRX", **invocation.environment}
         shell = ["/bin/sh", "-c", pager]
-        with subprocess.Popen(shell, stdin=subprocess.PIPE, stdout=run.process.stdout, env=environment) as process:
-            process.communicate(text.encode(errors="replace"))  # whoever quits early has read enough
+        with subprocess.Popen(
+            shell, stdin=subprocess.PIPE, stdout=invocation.process.stdout, env=environment
+        ) as process:
+            process.communicate(text.encode(errors="replace"))  # The user may quit before reading everything.
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)
     return process.returncode not in _NOT_RUN

@@ -1,24 +1,21 @@
-"""The process of a command: its environment and streams, its user, and the signals that ask it to stop.
+"""The environment, standard streams and signal handling of the CLI process.
 
-Ctrl-C, SIGTERM or a lost terminal (SIGHUP): the first one asks for an end, and the end comes.
+SIGINT, SIGTERM and SIGHUP all request a shutdown:
 
-- A command that works for long asks for a switch (`stopped_by_signals`); elsewhere the signal is a KeyboardInterrupt.
-- A store or a member that never answers must not hold up the user. So a command whose row in `commands` says what a stop
-  leaves behind is ended from outside after `PATIENCE_SECONDS`: as by SIGKILL, which every workflow survives, but with an
-  error that says so.
-- A command that must clean up (the operator, the demo) has no such sentence and gets all the time it needs; its second
-  signal is a KeyboardInterrupt.
-- A signal wakes the main thread whatever it waits for. Python runs handlers there, once it is back from the call that it
-  waits in; a signal that the kernel hands to another thread interrupts nothing, and a main thread that waits for a lock
-  or a socket sleeps on. While other threads started processes, about one SIGTERM in four was lost like that (CPython
-  3.11 and Linux 6.18; tests/real/test_signals.py). So `signal.set_wakeup_fd` tells a thread of its own, which sends the
-  main thread SIGURG, ignored by default and used by nothing else here, until it has woken.
+- Long-running commands use `cancel_on_signals` to stop cooperatively. Elsewhere, a signal raises KeyboardInterrupt.
+- An unresponsive store or member must not block the shutdown. If a command declares a `when_stopped` hint, the process
+  prints an error and exits after `STOP_GRACE_SECONDS` without cleaning up. This is safe because every workflow
+  tolerates SIGKILL.
+- Commands that must clean up, such as the operator and the demo, declare no such hint and have no time limit. A second
+  signal raises KeyboardInterrupt.
 """
 
 from __future__ import annotations
 
+import getpass
 import os
 import signal
+import socket
 import sys
 import threading
 import time
@@ -38,20 +35,24 @@ USUAL_PLACES = (Path("etcd-dr.yaml"), Path("/etc/etcd-dr/etcd-dr.yaml"))
 PATIENCE_SECONDS = 1.5
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_WORDS = ("q", "quit", "stop", "n", "no")
-"""Answers to any question that mean "stop here", unless the question offers them."""
+"""Responses that cancel a prompt, unless they are among the prompt's choices."""
 _SHOW_CURSOR = "\x1b[?25h"
 _WAKE = signal.SIGURG
 _AGAIN_SOON_SECONDS = 0.05
 _AGAIN_SECONDS = 1.0
-"""gRPC looks for signals every 200 ms, but begins these anew whenever it is interrupted (_INTERRUPT_CHECK_PERIOD_MS;
-ev_epoll1_linux.cc, EINTR): a signal every 50 ms kept it, and with it the main thread, for ever."""
+"""The interval between repeated wake-up signals, which must exceed 200 ms.
+
+gRPC checks for signals every 200 ms, but restarts that timer whenever it is interrupted (see
+_INTERRUPT_CHECK_PERIOD_MS, and EINTR in ev_epoll1_linux.cc). A shorter interval would block the main thread forever.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """The context of one call. `usual_places` are tried when no configuration file is named.
+    """The environment variables and standard streams available to a command.
 
-    `detects_local_etcd` allows detecting an etcd that runs on this machine.
+    `default_config_paths` are searched if no configuration file is specified. `detects_local_etcd` enables the
+    detection of an etcd member on this machine.
     """
 
     environment: Mapping[str, str]
@@ -63,23 +64,21 @@ class Process:
 
     @classmethod
     def this_one(cls) -> Process:
-        """Return what this process really has. A stream that was closed before it began leads nowhere."""
-        for number in range(3):  # else a file or socket gets one of them, and a stray message of a library lands in it
+        """Return the current process's environment and streams, redirecting closed streams to /dev/null."""
+        # A file or socket could otherwise reuse a closed descriptor and receive a library's stray output.
+        for number in range(3):
             try:
                 os.fstat(number)
             except OSError:
-                os.open(os.devnull, os.O_RDWR)  # the lowest free number, which is this one
-        sys.stdin = sys.stdin or open(0, closefd=False)  # noqa: SIM115 - open as long as the process is
-        sys.stdout = sys.stdout or open(1, "w", closefd=False)  # noqa: SIM115 - open as long as the process is
-        sys.stderr = sys.stderr or open(2, "w", closefd=False)  # noqa: SIM115 - open as long as the process is
+                os.open(os.devnull, os.O_RDWR)  # This takes the lowest free descriptor, which is `number`.
+        sys.stdin = sys.stdin or open(0, closefd=False)  # noqa: SIM115 - stays open until exit
+        sys.stdout = sys.stdout or open(1, "w", closefd=False)  # noqa: SIM115 - stays open until exit
+        sys.stderr = sys.stderr or open(2, "w", closefd=False)  # noqa: SIM115 - stays open until exit
         return cls(os.environ, sys.stdin, sys.stdout, sys.stderr, detects_local_etcd=True)
 
 
 def whoami() -> str:
-    """Return `user@host`; a user without a name (in a container) is `unknown`."""
-    import getpass
-    import socket
-
+    """Return `user@host`. The user is `unknown` if the UID has no name, which is common in containers."""
     try:
         user = getpass.getuser()
     except (OSError, KeyError):
@@ -88,9 +87,9 @@ def whoami() -> str:
 
 
 def home_directory(*, instead: str) -> Path:
-    """Return the home directory. Raises ConfigError where none is known: a user without a name, and no HOME.
+    """Return the user's home directory.
 
-    `instead` is the sentence that says what to name so that none is needed.
+    Raises ConfigError, with `next_step` as the hint, if HOME is not set and the user has no passwd entry.
     """
     try:
         return Path.home()
@@ -99,7 +98,11 @@ def home_directory(*, instead: str) -> Path:
 
 
 class StopHandler:
-    """The handler of this process's signals. `tell` prints how it ended; `may_end_hard` is asked when a signal comes."""
+    """The process-wide handler for termination signals.
+
+    If `can_force_exit` returns True when the first signal arrives, the handler starts a grace period. When that period
+    expires, it passes a cancellation error to `report` and exits the process.
+    """
 
     def __init__(self, *, tell: Callable[[Cancelled], object], may_end_hard: Callable[[], bool]) -> None:
         self._tell = tell
@@ -107,7 +110,7 @@ class StopHandler:
         self._telling = threading.Lock()
         self.signal_name = ""
         self.has_interrupted = False
-        """Whether a signal was made a KeyboardInterrupt, which libraries may make another error of (pydantic does)."""
+        """Whether this handler raised KeyboardInterrupt. Libraries such as pydantic may wrap that exception."""
 
     def __call__(self, number: int, _frame: object) -> None:
         self.has_interrupted = True
@@ -115,7 +118,7 @@ class StopHandler:
         raise KeyboardInterrupt
 
     def heard(self, number: int) -> None:
-        """Remember the signal, and see to it that the process ends. Safe in a signal handler."""
+        """Record the first signal and, if allowed, schedule a forced exit. Safe to call from a signal handler."""
         if self.signal_name:
             return
         self.signal_name = signal.Signals(number).name
@@ -125,7 +128,7 @@ class StopHandler:
             timer.start()
 
     def claim(self) -> bool:
-        """Tell whether the caller is the one to print how the command ended: once true, afterwards false."""
+        """Return True for the first caller only, so that the final error is printed once."""
         return self._telling.acquire(blocking=False)
 
     def _end(self) -> None:
@@ -135,12 +138,12 @@ class StopHandler:
 
 
 def stopped(signal_name: str) -> Cancelled:
-    """Return the error of a command that a signal ended; what it left behind is in the command's row of `commands`."""
+    """Return the error for a command that was stopped by a signal."""
     return Cancelled(f"the operation was canceled ({signal_name or signal.SIGINT.name})")
 
 
 def show_cursor(stream: TextIO) -> None:
-    """Bring back the cursor that a progress bar may have hidden."""
+    """Show the terminal cursor, which a progress bar may have hidden."""
     with suppress(OSError, ValueError):
         if stream.isatty() and os.environ.get("TERM", "dumb") != "dumb":
             stream.write(_SHOW_CURSOR)
@@ -149,38 +152,43 @@ def show_cursor(stream: TextIO) -> None:
 
 @contextmanager
 def handled_by(handler: Callable[[int, Any], object]) -> Iterator[Mapping[signal.Signals, Any]]:
-    """Let `handler` take the signals that end a command, and lend the handlers that it stands for meanwhile.
+    """Temporarily install `handler` for the termination signals, and yield the previous handlers.
 
-    What is ignored stays ignored: nohup asks for that.
+    Ignored signals stay ignored, as nohup requires.
     """
-    before = {number: found for number in SIGNALS if (found := signal.getsignal(number)) is not signal.SIG_IGN}
+    previous = {
+        number: installed for number in SIGNALS if (installed := signal.getsignal(number)) is not signal.SIG_IGN
+    }
     try:
-        for number in before:
+        for number in previous:
             signal.signal(number, handler)
-        yield before
+        yield previous
     finally:
-        for number, found in before.items():
-            signal.signal(number, found)
+        for number, installed in previous.items():
+            signal.signal(number, installed)
 
 
 @contextmanager
 def stopped_by_signals() -> Iterator[CancellationSwitch]:
-    """Lend a switch that the first signal throws; a second one raises KeyboardInterrupt. Main thread only.
+    """Yield a cancellation switch that is triggered by the first termination signal.
 
-    A signal that came before throws it at once: where a library lets no exception out, its KeyboardInterrupt was lost.
+    A second signal raises KeyboardInterrupt. A signal received earlier triggers the switch immediately, because a
+    library may have swallowed its KeyboardInterrupt. Must be called from the main thread.
     """
-    outer = next((found for number in SIGNALS if isinstance(found := signal.getsignal(number), StopHandler)), None)
-    asking = _Asking(outer)
-    with handled_by(asking):
+    installed = map(signal.getsignal, SIGNALS)
+    outer = next((handler for handler in installed if isinstance(handler, StopHandler)), None)
+    handler = _Asking(outer)
+    with handled_by(handler):
         if outer is not None and outer.signal_name:
-            asking.switch.cancel(outer.signal_name)
-        yield asking.switch
+            handler.switch.cancel(outer.signal_name)
+        yield handler.switch
 
 
 class _Asking:
-    """The handler that throws a switch. `outer` is the process's own, which it stands for meanwhile."""
+    """A signal handler that triggers a cancellation switch and notifies the process-wide handler, `outer`."""
 
     def __init__(self, outer: StopHandler | None) -> None:
+        # Deferred because `--help` and `version` must not load any adapters.
         from etcd_dr.adapters.context import CancellationSwitch
 
         self.switch = CancellationSwitch()
@@ -195,16 +203,16 @@ class _Asking:
 
 
 def read_answer(stdin: TextIO) -> str:
-    """Return the line that the user types; empty at the end of the input, and at a signal: both mean "stop here".
+    """Read a line of user input. Return an empty string at end of input or after a termination signal.
 
-    A switch alone would not be heard: Python goes on reading after a signal handler has returned (PEP 475). One that
-    was thrown while the question was being written counts as well.
+    Python resumes a read if the signal handler returns normally (PEP 475), so this function installs a handler that
+    raises. A signal that arrived while the prompt was being printed also counts.
     """
     if threading.current_thread() is not threading.main_thread():
         return stdin.readline()
     try:
-        with handled_by(signal.default_int_handler) as before:
-            if any(isinstance(handler, _Asking) and handler.switch.is_cancelled for handler in before.values()):
+        with handled_by(signal.default_int_handler) as previous:
+            if any(isinstance(handler, _Asking) and handler.switch.is_cancelled for handler in previous.values()):
                 return ""
             return stdin.readline()
     except KeyboardInterrupt:
@@ -212,18 +220,28 @@ def read_answer(stdin: TextIO) -> str:
 
 
 def wake_at_signals() -> None:
-    """See to it, for the rest of this process, that a signal wakes its main thread. To be called there, once."""
+    """Ensure that signals wake the main thread even if it is blocked. Call this once, from the main thread."""
     _Waking().start()
 
 
 class _Waking:
+    """A background thread that interrupts the main thread whenever a signal arrives.
+
+    Python runs signal handlers only in the main thread. If the kernel delivers a signal to another thread, a main
+    thread that is blocked on a lock or socket does not wake up. About one SIGTERM in four is missed this way while
+    other threads spawn processes (CPython 3.11, Linux 6.18; see tests/real/test_signals.py).
+
+    This thread is notified through `signal.set_wakeup_fd` and sends SIGURG to the main thread. SIGURG is ignored by
+    default, and etcd-dr does not use it for anything else.
+    """
+
     def __init__(self) -> None:
         self._main = threading.main_thread().ident or 0
         self._is_awake = True
-        self._told, tells = os.pipe()
-        os.set_blocking(tells, False)  # a handler must never wait
+        self._told, write_fd = os.pipe()
+        os.set_blocking(write_fd, False)  # A signal handler must never block.
         signal.signal(_WAKE, self._woken)
-        signal.set_wakeup_fd(tells, warn_on_full_buffer=False)  # full: there is enough to be told already
+        signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)  # A full pipe already guarantees a wake-up.
 
     def start(self) -> None:
         threading.Thread(target=self._run, name="signals", daemon=True).start()
@@ -237,7 +255,10 @@ class _Waking:
                 self._wake()
 
     def _wake(self) -> None:
-        """Signal until the main thread has run handlers: it may have been on its way into a call at the first one."""
+        """Signal the main thread until it has run its handlers.
+
+        One signal is not enough, because it may arrive just before the thread enters a blocking call.
+        """
         self._is_awake = False
         pause = _AGAIN_SOON_SECONDS
         while not self._is_awake:

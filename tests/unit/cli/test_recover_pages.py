@@ -13,23 +13,18 @@ import pytest
 
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.pages import (
-    RunPage,
-    assessment_document,
     assessment_page,
     candidate_block,
     candidate_page,
     loss_words,
     merged,
-    outcome_page,
-    past_page,
-    present_lines,
-    status_document,
-    status_page,
     with_options,
 )
+from etcd_dr.cli.recovery.prompts import Questions
+from etcd_dr.cli.recovery.result_pages import RunPage, outcome_page, past_page, present_lines, status_page
 from etcd_dr.cli.recovery.run import said_again
-from etcd_dr.cli.recovery.wizard import Questions
 from etcd_dr.commands import PlanChoice
+from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocument
 from etcd_dr.domain.recovery.assessment import Present, QuorumStatus, Setback
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
@@ -148,13 +143,13 @@ def test_node_that_the_member_list_does_not_know_is_not_called_a_learner(world: 
 
 
 def test_documents_have_the_documented_keys(world: RecoveryWorld) -> None:
-    found = status_document(
+    found = RecoveryStatusDocument.of(
         read_recovery(world.plan.recovery_id, world.recovery_ports().journal, archive=world.archive)
-    )
+    ).to_dict()
 
-    assert assessment_document(world.assessment(), ()).keys() == examples()["recover assess"].keys()
+    assert AssessmentDocument.of(world.assessment(), ()).to_dict().keys() == examples()["recover assess"].keys()
     assert found.keys() == examples()["recover status"]["recoveries"][0].keys()
-    assert {"id", "title", "node", "standing", "seconds", "detail"} == set(found["steps"][0])  # type: ignore[index]
+    assert {"id", "title", "node", "standing", "seconds", "detail"} == set(found["steps"][0])
 
 
 def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
@@ -174,7 +169,7 @@ def test_json_keeps_the_values_that_programs_match(world: RecoveryWorld) -> None
     needs = ("--method replace --member cp2", "--lost cp3")
     candidate = Candidate(way=Way.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
 
-    document: dict[str, Any] = assessment_document(world.assessment(), [candidate])
+    document: dict[str, Any] = AssessmentDocument.of(world.assessment(), [candidate]).to_dict()
     page = shown(candidate_block(candidate, number=1))
 
     assert document["candidates"][0]["needs"] == ["--way replace --member cp2", "--lost cp3"]

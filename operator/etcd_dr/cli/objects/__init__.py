@@ -1,1 +1,1 @@
-"""`etcd-dr objects`: single Kubernetes objects, looked at and brought back."""
+"""The `etcd-dr objects` commands, which inspect and restore individual Kubernetes objects."""

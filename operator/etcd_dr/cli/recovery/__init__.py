@@ -1,1 +1,1 @@
-"""`etcd-dr recover`: what was seen and what can be done, then a plan that a person confirms, step by step."""
+"""The `etcd-dr recover` and `etcd-dr restore` commands, which assess a cluster and plan and run its recovery."""

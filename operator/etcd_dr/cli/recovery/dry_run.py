@@ -9,7 +9,7 @@ from etcd_dr.cli.output import STYLE_OF, Page, hint_block, table
 from etcd_dr.cli.recovery.session import NodeSearch, open_session
 from etcd_dr.cli.run import Run
 from etcd_dr.commands import Restore
-from etcd_dr.domain.documents import as_document
+from etcd_dr.documents.recovery import RestoreDryRunDocument, RestorePrerequisiteDocument
 from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed, passed, worst
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.errors import EtcdDrError
@@ -26,12 +26,14 @@ _VERDICTS = {
 }
 
 
-def check_restore(run: Run, options: Restore, choice: Choice) -> int:
-    # A healthy cluster needs --roll-back. Assume it, so that the plan is the one that a real restore would make.
+def check_restore(invocation: Run, options: Restore, choice: Choice) -> int:
+    # Restoring a healthy cluster requires --roll-back. Assume that flag, so that the plan matches a real restore.
     choice = replace(choice, options=replace(choice.options, roll_back=True))
-    with open_session(run, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED) as session:
+    with open_session(
+        invocation, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED
+    ) as session:
         cluster = session.layout.cluster
-        checks = [_for_table(check, run) for check in _checks(session, choice)]
+        checks = [_for_table(check, invocation) for check in _checks(session, choice)]
     result = worst(checks)
     status, verdict = _VERDICTS[result]
 
@@ -43,39 +45,47 @@ def check_restore(run: Run, options: Restore, choice: Choice) -> int:
                 yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
         yield ["", (f"{verdict} Nothing was changed.", STYLE_OF[result])]
 
-    run.answer({"cluster": cluster, "result": result.value, "checks": as_document(checks)}, page)
+    documents = [
+        RestorePrerequisiteDocument(
+            name=check.name, result=check.result.value, detail=check.detail, next_step=check.next_step
+        )
+        for check in checks
+    ]
+    invocation.answer(RestoreDryRunDocument(cluster=cluster, result=result.value, checks=documents), page)
     return status
 
 
-def _for_table(check: KitCheck, run: Run) -> KitCheck:
-    """Return the check with a one-line detail, and with all advice in its next step."""
+def _for_table(check: KitCheck, invocation: Run) -> KitCheck:
+    """Shorten the check's detail to one line, and move any advice into `next_step`."""
     next_step = hint(problem_advice(check.detail), check.next_step)
-    return replace(check, detail=problem_summary(check.detail), next_step=run.paste.completed(next_step))
+    return replace(check, detail=problem_summary(check.detail), next_step=invocation.paste.completed(next_step))
 
 
 def _checks(session: Session, choice: Choice) -> Iterator[KitCheck]:
-    look = session.look(choice)
+    overview = session.look(choice)
     ports = restore_check_ports(session.target, session.archive, state_dir=session.state_dir)
     checks = list(
         check_prerequisites(
-            look.survey,
-            look.restored_snapshot,
-            look.candidates,
+            overview.survey,
+            overview.restored_snapshot,
+            overview.candidates,
             ports=ports,
             node_error=session.node_error,
             must_bump=not choice.options.no_bump,
         )
     )
-    if look.assessment.is_talos:
+    if overview.assessment.is_talos:
         checks.append(_check_talos_role(session))
     yield from checks
-    if worst(checks) is KitResult.FAILED or look.restored_snapshot is None:
+    if worst(checks) is KitResult.FAILED or overview.restored_snapshot is None:
         return
     try:
-        if look.assessment.is_talos and look.assessment.is_held:
-            yield from check_healthy_talos(look.assessment, look.restored_snapshot, ports)
+        if overview.assessment.is_talos and overview.assessment.is_held:
+            yield from check_healthy_talos(overview.assessment, overview.restored_snapshot, ports)
         else:
-            yield from check_plan(look.candidates, lambda method: session.plan(look, choice.options, method), ports)
+            yield from check_plan(
+                overview.candidates, lambda method: session.plan(overview, choice.options, method), ports
+            )
     except EtcdDrError as error:
         yield failed("plan", str(error), error.next_step)
 

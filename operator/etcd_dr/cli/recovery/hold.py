@@ -1,25 +1,21 @@
-"""Hold first, look then: `etcd-dr recover hold` and `release`, and the first question of `recover run` on a StatefulSet."""
+"""The `etcd-dr recover hold` and `release` commands, which block and unblock pod scheduling for a StatefulSet."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeVar
-
-from etcd_dr.cli.output import Part, draw, hint_block
+from etcd_dr.cli.output import Part, Screen, draw, hint_block
+from etcd_dr.cli.recovery.prompts import Questions
 from etcd_dr.cli.recovery.session import open_session
-from etcd_dr.cli.recovery.wizard import Questions
 from etcd_dr.cli.run import Run, confirm
 from etcd_dr.commands import RecoverRelease
+from etcd_dr.documents.recovery import SchedulingBlockedDocument, SchedulingUnblockedDocument
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.recovery.journal import JournalProgress
-from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.wiring.session import Choice, Session
+from etcd_dr.wiring.session import Session
 from etcd_dr.workflows.recovery.run import end_hold
 
-Agreement = TypeVar("Agreement", bound=tuple[Session, Plan] | None)
 _SECONDS = 120.0
 _HELD = (
     "Pods in which etcd is running are not affected. New pods stay Pending because of a scheduling gate. If etcd is "
@@ -27,8 +23,8 @@ _HELD = (
 )
 
 
-def hold(run: Run) -> None:
-    with open_session(run) as session:
+def hold(invocation: Run) -> None:
+    with open_session(invocation) as session:
         is_new = _need_set(session).hold(stops_failing=True, deadline=_SECONDS)
         cluster = session.layout.cluster
         next_step = hint(
@@ -40,13 +36,13 @@ def hold(run: Run) -> None:
         lines: list[Part] = [
             f"Pod scheduling is {'now' if is_new else 'already'} blocked for {_name(session)}.",
             _HELD,
-            hint_block(run.paste.completed(next_step)),
+            hint_block(invocation.paste.completed(next_step)),
         ]
-        run.answer({"cluster": cluster, "is_held": True, "was_held": not is_new}, lines)
+        invocation.answer(SchedulingBlockedDocument(cluster=cluster, is_held=True, was_held=not is_new), lines)
 
 
-def release(run: Run, options: RecoverRelease) -> None:
-    with open_session(run) as session:
+def release(invocation: Run, options: RecoverRelease) -> None:
+    with open_session(invocation) as session:
         plane = _need_set(session)
         cluster = session.layout.cluster
         if (unfinished := _unfinished(session)) is not None:
@@ -62,49 +58,45 @@ def release(run: Run, options: RecoverRelease) -> None:
                 ),
             )
         if waiting := plane.release(deadline=_SECONDS):
-            told = (
+            warning = (
                 f"if you unblock pod scheduling, etcd starts in {', '.join(waiting)}. Pods without data may "
                 "bootstrap an empty cluster"
             )
-            look_first = hint("To check the pods' data first, run:", ShellCommand("etcd-dr recover assess"))
-            confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
+            check_hint = hint("To check the pods' data first, run:", ShellCommand("etcd-dr recover assess"))
+            confirm(invocation, warning, cluster=cluster, yes=options.yes, look_first=check_hint)
             waiting = plane.release(starts_waiting=True, deadline=_SECONDS)
         started = f" Started: {', '.join(waiting)}." if waiting else ""
-        document = {"cluster": cluster, "is_held": False, "started": list(waiting)}
-        run.answer(
+        document = SchedulingUnblockedDocument(cluster=cluster, is_held=False, started=list(waiting))
+        invocation.answer(
             document,
             f"Unblocked pod scheduling for {_name(session)} and restored its pod template and update "
             f"strategy.{started}",
         )
 
 
-def agree_while_held(
-    session: Session, questions: Questions, choice: Choice, *, agree: Callable[[Session, Questions, Choice], Agreement]
-) -> Agreement:
-    """Return the result of `agree`; a StatefulSet is held first if the user wants, and released where no plan comes of it."""
+def offer_to_block_scheduling(session: Session, prompter: Questions) -> bool:
+    """Offer to block pod scheduling if etcd runs in a StatefulSet, and return whether this call blocked it."""
     plane = session.control_plane
-    screen = questions.screen
+    screen = prompter.screen
     if plane is None or not platform_named(plane.platform).makes_members_anew:
-        return agree(session, questions, choice)
+        return False
     if session.is_statefulset_held():
         draw(screen, f"Pod scheduling is already blocked for {_name(session)}.", _HELD)
-        return agree(session, questions, choice)
+        return False
     draw(
         screen,
         "A StatefulSet starts etcd on an empty PVC within seconds, which can bootstrap an empty cluster.",
         f"To prevent this, block pod scheduling. {_HELD}",
     )
-    is_wanted = (
-        questions.choose(f"Block pod scheduling for {_name(session)} now?", ("yes", "no"), default="yes") == "yes"
-    )
-    has_held = is_wanted and plane.hold(stops_failing=True, deadline=_SECONDS)
-    agreed = None
-    try:
-        agreed = agree(session, questions, choice)
-    finally:
-        for warning in end_hold(plane) if has_held and agreed is None else ():
-            draw(screen, hint_block(session.completed(warning), label="warning: "))
-    return agreed
+    if prompter.choose(f"Block pod scheduling for {_name(session)} now?", ("yes", "no"), default="yes") != "yes":
+        return False
+    return plane.hold(stops_failing=True, deadline=_SECONDS)
+
+
+def unblock_scheduling(session: Session, screen: Screen) -> None:
+    """Undo `offer_to_block_scheduling` and print any warnings."""
+    for warning in end_hold(_need_set(session)):
+        draw(screen, hint_block(session.completed(warning), label="warning: "))
 
 
 def _need_set(session: Session) -> ControlPlane:
@@ -127,9 +119,12 @@ def _name(session: Session) -> str:
 
 
 def _unfinished(session: Session) -> str | None:
-    """Return a recovery that has begun and not ended, as far as the store and this machine know."""
+    """Return the ID of an unfinished recovery recorded in the store or on this machine, or None if there is none."""
     if (lock := session.lock()) is not None:
         return lock.recovery_id
     journal = session.journal()
-    begun = ((each, journal.entries(each)) for each in journal.recovery_ids())
-    return next((each for each, entries in begun if entries and not JournalProgress.of(entries).state.is_over), None)
+    for recovery_id in journal.recovery_ids():
+        entries = journal.entries(recovery_id)
+        if entries and not JournalProgress.of(entries).state.is_over:
+            return recovery_id
+    return None

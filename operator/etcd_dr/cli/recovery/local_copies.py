@@ -7,16 +7,12 @@ from collections.abc import Sequence
 
 from etcd_dr.adapters.local_copies import LocalCopy
 from etcd_dr.cli.output import Page
+from etcd_dr.documents.recovery import UnencryptedCopyDocument
 from etcd_dr.domain.text import size
 
 
-def copies_document(copies: Sequence[LocalCopy]) -> dict[str, object]:
-    """Return the JSON key that lists the copies."""
-    return {
-        "unencrypted_copies": [
-            {"path": str(copy.path), "size_bytes": copy.size_bytes, "recovery_id": copy.recovery_id} for copy in copies
-        ]
-    }
+def copy_document(copy: LocalCopy) -> UnencryptedCopyDocument:
+    return UnencryptedCopyDocument(path=str(copy.path), size_bytes=copy.size_bytes, recovery_id=copy.recovery_id)
 
 
 def copies_page(copies: Sequence[LocalCopy]) -> Page:

@@ -1,4 +1,4 @@
-"""Finds the nodes for a recovery that has no `control_plane` configured, and confirms addresses from the store."""
+"""Node discovery for recoveries that have no `control_plane` configured."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
 from etcd_dr.cli.detection import combine_errors, detect_for_recovery, restore_with_distribution
 from etcd_dr.cli.output import Screen, draw, table
-from etcd_dr.cli.recovery.wizard import Questions
+from etcd_dr.cli.recovery.prompts import Questions
 from etcd_dr.cli.run import Run
 from etcd_dr.config import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
@@ -23,11 +23,13 @@ from etcd_dr.workflows.nodes.discover import ssh_node_flags
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 
 
-def find_nodes(run: Run, target: Target, archive: Archive | None, context: Context, *, is_required: bool) -> Target:
-    """Return the target with its nodes. Raises as `detect_for_recovery`.
+def find_nodes(
+    invocation: Run, target: Target, archive: Archive | None, context: Context, *, is_required: bool
+) -> Target:
+    """Discover the cluster's nodes and return a target that includes them.
 
-    If `is_required`, it also raises if the store cannot be read or if any node rejects the login. Such a node is
-    running, so it may have data that is newer than the snapshot.
+    If `is_required` is true, an unreadable store or a rejected SSH login is an error. A node that rejects the login is
+    still running, so it may have data that is newer than the snapshot.
     """
     if target.server is not None:
         raise restore_with_distribution(target.server)
@@ -40,20 +42,20 @@ def find_nodes(run: Run, target: Target, archive: Archive | None, context: Conte
                 raise
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)
-    confirm = partial(_confirm, run, context, manifest)
+    confirm = partial(_confirm, invocation, context, manifest)
     stored = manifest.topology if manifest is not None else ()
-    target, discovery = detect_for_recovery(run, target, context, stored=stored, confirm=confirm)
+    target, discovery = detect_for_recovery(invocation, target, context, stored=stored, confirm=confirm)
     denied = [node for node in discovery.nodes if isinstance(node.error, NodeDenied)]
     if denied and is_required:
         raise combine_errors(denied)
-    # Without these flags, a follow-up command would ask for the same confirmation, or would not find the nodes.
+    # Without these flags, a follow-up command would prompt again or fail to find the nodes.
     if not target.ssh_nodes and (discovery.was_confirmed or target.local_setup is None):
-        run.add_to_hints([node.flag_value for node in discovery.nodes])
+        invocation.add_to_hints([node.flag_value for node in discovery.nodes])
     return target
 
 
 def _newest_manifest(archive: Archive) -> Manifest | None:
-    """Return the manifest that best describes today's nodes, whichever snapshot is going to be restored."""
+    """Return the manifest that best describes the current nodes, regardless of which snapshot will be restored."""
     catalogue = read_catalogue(archive)
     # Unsigned snapshots are usable here, because the user confirms every address that comes from the store.
     candidates = [catalogue.newest_proven, *reversed(catalogue.snapshots), *reversed(catalogue.unsigned)]
@@ -62,7 +64,7 @@ def _newest_manifest(archive: Archive) -> Manifest | None:
 
 
 def _raise_if_not_over_ssh(manifest: Manifest) -> None:
-    """Raise NothingPossible, with the command to run instead, if the snapshot is from another platform."""
+    """Raise NothingPossible if the snapshot is from a platform that cannot be restored over SSH."""
     platform = manifest.source.platform.lower()
     if "talos" in (platform, manifest.source.kind):
         raise NothingPossible(
@@ -82,38 +84,40 @@ def _raise_if_not_over_ssh(manifest: Manifest) -> None:
 
 
 def _confirm(
-    run: Run,
+    invocation: Run,
     context: Context,
     manifest: Manifest | None,
     nodes: Sequence[DiscoveredNode],
     from_store: Sequence[DiscoveredNode],
 ) -> None:
-    """Return after the user has allowed ssh connections to the addresses that came from the store."""
+    """Prompt the user to approve SSH connections to addresses read from the store. Raises Cancelled if declined."""
     if os.geteuid() != 0 and not is_container() and any(is_own_address(node.address) for node in from_store):
         raise NodeDenied(
             "this host is one of the etcd nodes, and reading its etcd configuration requires root privileges",
             next_step="Run the command again with sudo -E.",
         )
     flags = ssh_node_flags(nodes)
-    if not run.stdin.isatty():
+    if not invocation.stdin.isatty():
         raise UsageError(
             "node addresses from the store must be confirmed, but standard input is not a terminal",
             next_step=f"If these are your control-plane nodes, add `{flags}` to the command.",
         )
     addresses = {node.address for node in from_store}
-    source = f"snapshot {manifest.id}" if manifest is not None else "the store"
-    rows = [
-        (node.name, node.address, source if node.address in addresses else "this host" if node.is_local else "etcd")
-        for node in nodes
-    ]
-    screen = Screen(run.stderr)
+    rows = []
+    for node in nodes:
+        if node.address in addresses:
+            source = f"snapshot {manifest.id}" if manifest is not None else "the store"
+        else:
+            source = "this host" if node.is_local else "etcd"
+        rows.append((node.name, node.address, source))
+    screen = Screen(invocation.stderr)
     draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
     screen.line(
         "Check that these addresses belong to your control-plane nodes. Addresses from the store can be modified by "
         "anyone with write access to it."
     )
-    questions = Questions(run.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
-    if questions.choose("Connect to these nodes over SSH?", ("yes", "no")) == "no":
+    prompter = Questions(invocation.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
+    if prompter.choose("Connect to these nodes over SSH?", ("yes", "no")) == "no":
         raise Cancelled(
             "the node addresses were not confirmed, so nothing was changed",
             next_step=f"To use other addresses, edit these flags and add them to the command: `{flags}`",

@@ -1,7 +1,7 @@
-"""`etcd-dr restore`: restores a snapshot with the planner, confirmation and journal of `recover run`.
+"""The `etcd-dr restore` command, which restores a snapshot using the same planner and journal as `recover run`.
 
-The prompts are limited to what only the user can decide: addresses from the store, members that cannot be inspected,
-a method that loses less data, the conditions of the chosen method, and the final confirmation.
+It prompts only for decisions that require the user: node addresses from the store, members that cannot be inspected,
+alternative methods that lose less data, the chosen method's preconditions, and the final confirmation.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from functools import partial
 
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery import dry_run
-from etcd_dr.cli.recovery.hold import agree_while_held
 from etcd_dr.cli.recovery.pages import (
     answer_lines,
     assessment_page,
@@ -24,9 +23,10 @@ from etcd_dr.cli.recovery.pages import (
     unfinished_recovery_hint,
     with_options,
 )
+from etcd_dr.cli.recovery.prompts import Questions
 from etcd_dr.cli.recovery.run import execute_plan
 from etcd_dr.cli.recovery.session import NodeSearch, open_session
-from etcd_dr.cli.recovery.wizard import Questions, ask_about_unseen, ask_for_confirmation, confirm_needs
+from etcd_dr.cli.recovery.wizard import ask_about_unseen, ask_for_confirmation, confirm_needs, run_wizard
 from etcd_dr.cli.run import Run
 from etcd_dr.commands import PlanChoice, Restore
 from etcd_dr.domain.recovery.alternatives import less_destructive_methods, serves_its_data
@@ -38,7 +38,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.session import Choice, Look, Session, parse_plan_choice
 
 
-def restore(run: Run, options: Restore) -> int:
+def restore(invocation: Run, options: Restore) -> int:
     if options.snapshot is not None and (os.sep in options.snapshot or "." in options.snapshot):
         raise UsageError(
             "the restore command requires a snapshot ID, not a file path",
@@ -49,126 +49,129 @@ def restore(run: Run, options: Restore) -> int:
             ),
         )
     choice = parse_plan_choice(PlanChoice(**{**vars(options), "way": Way.RESTORE.value}))
-    run.target(asks_members=False).need_store()
+    invocation.target(asks_members=False).need_store()
     if options.dry_run:
-        return dry_run.check_restore(run, options, choice)
-    if not options.yes and not run.stdin.isatty():
+        return dry_run.check_restore(invocation, options, choice)
+    if not options.yes and not invocation.stdin.isatty():
         raise UsageError(
             "a restore must be confirmed, but standard input is not a terminal",
             next_step="Run the command in a terminal, or add --yes. To check the prerequisites without restoring, "
             "add --dry-run.",
         )
     with open_session(
-        run,
+        invocation,
         state_dir=options.state_dir,
         without_store=options.without_store,
         changes_cluster=True,
         nodes=NodeSearch.REQUIRED,
     ) as session:
         command = f"etcd-dr restore{options.typed()}"
-        questions = Questions(
-            run.stdin,
-            Screen(run.stderr),
+        prompter = Questions(
+            invocation.stdin,
+            Screen(invocation.stderr),
             subject=session.layout.cluster,
             cancellation=session.context.cancellation,
             retry_command=command,
         )
         if options.yes:
-            plan = _plan_without_prompts(session, questions.screen, choice, command=command, in_full=options.verbose)
+            plan = _plan_without_prompts(session, prompter.screen, choice, command=command, in_full=options.verbose)
         else:
-            agree = partial(_agree_on_restore, command=command, in_full=options.verbose)
-            _, plan = agree_while_held(session, questions, choice, agree=agree)
-        execute_plan(run, session, plan, ask_for_hands=None if options.yes else questions.has_done)
+            dialog = partial(_agree_on_restore, command=command, in_full=options.verbose)
+            _, plan = run_wizard(session, prompter, choice, dialog=dialog)
+        execute_plan(invocation, session, plan, ask_for_hands=None if options.yes else prompter.has_done)
     return 0
 
 
 def _agree_on_restore(
-    session: Session, questions: Questions, choice: Choice, *, command: str, in_full: bool
+    session: Session, prompter: Questions, choice: Choice, *, command: str, in_full: bool
 ) -> tuple[Session, Plan]:
-    """Return the plan that the user confirmed. Raises Cancelled and NothingPossible."""
-    screen = questions.screen
-    look = _assess(session, screen, choice)
-    questions.stop_if_cancelled()
-    if (with_statements := ask_about_unseen(look, questions, choice)) != choice:
+    """Guide the user through planning a restore, and return the session and the confirmed plan.
+
+    Raises Cancelled if the user quits, or NothingPossible if the cluster cannot be restored.
+    """
+    screen = prompter.screen
+    overview = _assess(session, screen, choice)
+    prompter.stop_if_cancelled()
+    if (with_statements := ask_about_unseen(overview, prompter, choice)) != choice:
         choice = with_statements
-        look = _assess(session, screen, choice)
-    method = _choose_method(look, questions)
+        overview = _assess(session, screen, choice)
+    method = _choose_method(overview, prompter)
     if method.way is Way.RESTORE:
-        _raise_if_restore_is_blocked(look, choice, command=command)
+        _raise_if_restore_is_blocked(overview, choice, command=command)
     else:
         choice = replace(choice, options=replace(choice.options, way=method.way, selector=None))
     if method.way in (Way.RESTORE, Way.REBUILD):
-        _raise_if_members_cannot_be_stopped(look)
+        _raise_if_members_cannot_be_stopped(overview)
     if method.needs:
-        choice = confirm_needs(method, questions, choice)
-        look = session.look(choice)
-        questions.stop_if_cancelled()
-    plan = session.plan(look, choice.options, None if method.needs else method)
-    _show_plan(screen, look, plan, in_full=in_full)
-    ask_for_confirmation(plan, questions)
+        choice = confirm_needs(method, prompter, choice)
+        overview = session.look(choice)
+        prompter.stop_if_cancelled()
+    plan = session.plan(overview, choice.options, None if method.needs else method)
+    _show_plan(screen, overview, plan, in_full=in_full)
+    ask_for_confirmation(plan, prompter)
     return session, plan
 
 
 def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, command: str, in_full: bool) -> Plan:
-    """Return the plan for --yes. Anything that would have been a prompt must be decided by a flag."""
-    look = _assess(session, screen, choice)
-    alternatives = _alternatives(look)
+    """Plan a restore for `--yes`. Decisions that would require a prompt must be specified with flags."""
+    overview = _assess(session, screen, choice)
+    alternatives = _alternatives(overview)
     if alternatives and not choice.options.roll_back:
         _show_methods(screen, alternatives)
         next_step = hint(
             "To choose a method, run this command in a terminal:", ShellCommand(command.replace(" --yes", ""))
         )
-        if _restore_candidate(look).is_possible:
+        if _restore_candidate(overview).is_possible:
             next_step = hint(next_step, "To restore the snapshot anyway, run:", ShellCommand(f"{command} --roll-back"))
         raise NothingPossible(
             "the restore was not started, because another recovery method loses less data",
-            subject=look.assessment.cluster,
+            subject=overview.assessment.cluster,
             next_step=next_step,
         )
-    _raise_if_restore_is_blocked(look, choice, command=command)
-    _raise_if_members_cannot_be_stopped(look)
-    plan = session.plan(look, choice.options)
-    _show_plan(screen, look, plan, in_full=in_full)
+    _raise_if_restore_is_blocked(overview, choice, command=command)
+    _raise_if_members_cannot_be_stopped(overview)
+    plan = session.plan(overview, choice.options)
+    _show_plan(screen, overview, plan, in_full=in_full)
     return plan
 
 
 def _assess(session: Session, screen: Screen, choice: Choice) -> Look:
-    look = session.look(choice)
-    if look.lock is not None:
-        recovery_id = look.lock.recovery_id
+    overview = session.look(choice)
+    if overview.lock is not None:
+        recovery_id = overview.lock.recovery_id
         raise RecoveryLocked(
-            f"recovery {recovery_id}, started by {look.lock.by}, has not finished",
-            subject=look.assessment.cluster,
+            f"recovery {recovery_id}, started by {overview.lock.by}, has not finished",
+            subject=overview.assessment.cluster,
             next_step=unfinished_recovery_hint(recovery_id),
         )
-    draw(screen, with_options(assessment_page(look.assessment), session.completed))
-    return look
+    draw(screen, with_options(assessment_page(overview.assessment), session.completed))
+    return overview
 
 
-def _restore_candidate(look: Look) -> Candidate:
-    return next(candidate for candidate in look.candidates if candidate.way is Way.RESTORE)
+def _restore_candidate(overview: Look) -> Candidate:
+    return next(candidate for candidate in overview.candidates if candidate.way is Way.RESTORE)
 
 
-def _alternatives(look: Look) -> list[Candidate]:
-    candidate = _restore_candidate(look)
-    snapshot = look.restored_snapshot
+def _alternatives(overview: Look) -> list[Candidate]:
+    candidate = _restore_candidate(overview)
+    snapshot = overview.restored_snapshot
     revision = snapshot.summary.revision if snapshot is not None else None
     if candidate.moment is not None:
         revision = candidate.moment.revision
-    return less_destructive_methods(look.assessment, look.candidates, restore_revision=revision)
+    return less_destructive_methods(overview.assessment, overview.candidates, restore_revision=revision)
 
 
-def _choose_method(look: Look, questions: Questions) -> Candidate:
-    """Return the restore, unless another method loses less data and the user chooses that method."""
-    snapshot_restore = _restore_candidate(look)
-    alternatives = _alternatives(look)
+def _choose_method(overview: Look, prompter: Questions) -> Candidate:
+    """Return the recovery method to use, prompting only if another method may lose less data than a restore."""
+    snapshot_restore = _restore_candidate(overview)
+    alternatives = _alternatives(overview)
     if not alternatives:
         return snapshot_restore
     methods = [*alternatives, snapshot_restore] if snapshot_restore.is_possible else alternatives
-    _show_methods(questions.screen, methods)
+    _show_methods(prompter.screen, methods)
     numbers = [str(number) for number in range(1, len(methods) + 1)]
     default = "1" if methods[0].is_recommended else None
-    return methods[int(questions.choose("Choose a method", numbers, default=default)) - 1]
+    return methods[int(prompter.choose("Choose a method", numbers, default=default)) - 1]
 
 
 def _show_methods(screen: Screen, methods: Sequence[Candidate]) -> None:
@@ -181,14 +184,14 @@ def _show_methods(screen: Screen, methods: Sequence[Candidate]) -> None:
         draw(screen, candidate_block(method, number=number, paste=None, in_full=False), "")
 
 
-def _raise_if_restore_is_blocked(look: Look, choice: Choice, *, command: str) -> None:
-    candidate = _restore_candidate(look)
+def _raise_if_restore_is_blocked(overview: Look, choice: Choice, *, command: str) -> None:
+    candidate = _restore_candidate(overview)
     if not candidate.is_possible:
-        raise refusal_of([candidate], look.assessment, is_asked_for=True)
-    if serves_its_data(look.assessment) and not choice.options.roll_back:
+        raise refusal_of([candidate], overview.assessment, is_asked_for=True)
+    if serves_its_data(overview.assessment) and not choice.options.roll_back:
         raise NothingPossible(
             "the cluster has quorum, and a restore would discard every write after the restore point",
-            subject=look.assessment.cluster,
+            subject=overview.assessment.cluster,
             next_step=hint(
                 "To restore only a deleted namespace, run:",
                 ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
@@ -196,26 +199,26 @@ def _raise_if_restore_is_blocked(look: Look, choice: Choice, *, command: str) ->
                 ShellCommand(f"{command} --roll-back"),
             ),
         )
-    if look.key_error is not None:
-        raise look.key_error
+    if overview.key_error is not None:
+        raise overview.key_error
 
 
-def _raise_if_members_cannot_be_stopped(look: Look) -> None:
-    """Raise if a member would keep running next to the new cluster, and serve its old data to clients."""
+def _raise_if_members_cannot_be_stopped(overview: Look) -> None:
+    """Raise NodeUnreachable if a running member cannot be stopped, because it would keep serving stale data."""
     causes = []
-    for member in look.assessment.members:
+    for member in overview.assessment.members:
         if member.is_live and member.node_state.value is None:
             failure = member.node_state.failure
             causes.append(f"{member.name}: {failure.message if failure else 'its node is unknown'}")
     if causes:
         raise NodeUnreachable(
             f"cannot stop etcd on nodes that are not accessible ({'; '.join(causes)})",
-            subject=look.assessment.cluster,
+            subject=overview.assessment.cluster,
             next_step="Fix access to these nodes, then run the command again. To restore without these nodes, shut "
             "them down first.",
         )
 
 
-def _show_plan(screen: Screen, look: Look, plan: Plan, *, in_full: bool) -> None:
-    page = plan_page(plan, known=said_of_members(look.assessment), in_full=in_full)
+def _show_plan(screen: Screen, overview: Look, plan: Plan, *, in_full: bool) -> None:
+    page = plan_page(plan, known=said_of_members(overview.assessment), in_full=in_full)
     draw(screen, "", answer_lines(plan), page, "")

@@ -1,7 +1,7 @@
-"""The commands of `etcd-dr recover`.
+"""The `etcd-dr recover assess`, `plan`, `run`, `resume`, `abort` and `status` commands.
 
-- Only `run`, `resume` and `abort` change anything (and those of hold.py). Without a terminal, `run` takes a plan that was read, and --yes.
-- What chooses a plan is said where the plan is made: `run --plan` takes none of these options.
+Only `run`, `resume` and `abort` modify the cluster. Without a terminal, `run` requires `--plan` and `--yes`. Planning
+options cannot be combined with `--plan`, because they apply only when a plan is created.
 """
 
 from __future__ import annotations
@@ -11,31 +11,22 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from etcd_dr.adapters.local_copies import find_local_copies
+from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
 from etcd_dr.cli.output import Page, Part, Screen, hint_block
 from etcd_dr.cli.process import whoami
-from etcd_dr.cli.recovery.hold import agree_while_held
-from etcd_dr.cli.recovery.local_copies import copies_document, copies_page
+from etcd_dr.cli.recovery.local_copies import copies_page, copy_document
 from etcd_dr.cli.recovery.pages import (
-    RunPage,
     answer_lines,
-    assessment_document,
     assessment_page,
     candidate_page,
-    outcome_document,
-    outcome_page,
-    past_page,
     plan_page,
-    present_document,
-    present_lines,
     said_of_members,
-    status_document,
-    status_page,
-    status_table,
     with_options,
 )
+from etcd_dr.cli.recovery.prompts import Questions
+from etcd_dr.cli.recovery.result_pages import RunPage, outcome_page, past_page, present_lines, status_page, status_table
 from etcd_dr.cli.recovery.session import NodeSearch, open_session
-from etcd_dr.cli.recovery.wizard import Questions, agree_on_plan, confirm_plan
+from etcd_dr.cli.recovery.wizard import agree_on_plan, confirm_plan, run_wizard
 from etcd_dr.cli.run import Run, confirm
 from etcd_dr.commands import (
     RecoverAbort,
@@ -45,7 +36,16 @@ from etcd_dr.commands import (
     RecoverRun,
     RecoverStatus,
 )
+from etcd_dr.documents.recovery import (
+    AssessmentDocument,
+    CurrentQuorumDocument,
+    RecoveryListDocument,
+    RecoveryOutcomeDocument,
+    RecoveryStatusDocument,
+    ReleasedLockDocument,
+)
 from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.recovery.assessment import Present
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.journal import (
     MAX_PLAN_BYTES,
@@ -75,84 +75,102 @@ from etcd_dr.workflows.recovery.status import read_recoveries, read_recovery
 
 
 def said_again(choice: Choice, chosen: Candidate) -> str:
-    """Return the options that choose the same plan in another command, each behind a space. What is restored is
-    named, since another snapshot may be the newest by then."""
+    """Return the flags that reproduce a plan in a follow-up command, each preceded by a space.
+
+    The flags identify the restore point explicitly, because a newer snapshot may exist by the time that command runs.
+    """
     options = choice.options
-    restores = chosen.way is Way.RESTORE
-    named = flags_naming(options.selector, chosen.target, chosen.moment) if restores else ""
-    words = named.split()
-    if not named and options.way is not None and (options.way is Way.RESERVE or not options.roll_back):
+    is_restore = chosen.way is Way.RESTORE
+    source_flags = flags_naming(options.selector, chosen.target, chosen.moment) if is_restore else ""
+    words = source_flags.split()
+    if not source_flags and options.way is not None and (options.way is Way.RESERVE or not options.roll_back):
         words += ["--method", options.way.value]
-    words += ["--member", options.member] if options.member else []
+    if options.member:
+        words += ["--member", options.member]
     words += options.switches
-    lists = {"--volume": options.volumes, "--put-back": options.put_back, "--trust-unsigned": options.trust_unsigned}
-    for name, values in lists.items():
-        words += [word for value in values for word in (name, value)]
-    words += [word for member, said in choice.statements.items() for word in (f"--{said.value}", member)]
+
+    repeatable = {
+        "--volume": options.volumes,
+        "--put-back": options.put_back,
+        "--trust-unsigned": options.trust_unsigned,
+    }
+    for flag, values in repeatable.items():
+        for value in values:
+            words += [flag, value]
+    for member, statement in choice.statements.items():
+        words += [f"--{statement.value}", member]
     return "".join(f" {shlex.quote(word)}" for word in words)
 
 
-def assess(run: Run, options: RecoverAssess) -> None:
+def assess(invocation: Run, options: RecoverAssess) -> None:
     choice = Choice(parse_statements(options.lost, options.intact))
-    with open_session(run, nodes=NodeSearch.OPTIONAL) as session:
-        look = session.look(choice)
-        known = said_of_members(look.assessment)
-        ways = candidate_page(look.candidates, paste=run.paste, known=known, in_full=options.verbose)
-        page = assessment_page(look.assessment, look.lock, ways=[ways], in_full=options.verbose, paste=run.paste)
-        run.answer(assessment_document(look.assessment, look.candidates), _with_options(run, page))
+    with open_session(invocation, nodes=NodeSearch.OPTIONAL) as session:
+        overview = session.look(choice)
+        already_shown = said_of_members(overview.assessment)
+        methods = candidate_page(
+            overview.candidates, paste=invocation.paste, known=already_shown, in_full=options.verbose
+        )
+        page = assessment_page(
+            overview.assessment, overview.lock, ways=[methods], in_full=options.verbose, paste=invocation.paste
+        )
+        invocation.answer(
+            AssessmentDocument.of(overview.assessment, overview.candidates), _with_options(invocation, page)
+        )
 
 
-def plan(run: Run, options: RecoverPlan) -> None:
+def plan(invocation: Run, options: RecoverPlan) -> None:
     choice = parse_plan_choice(options.choice)
-    with open_session(run, nodes=NodeSearch.OPTIONAL) as session:
-        look = session.look(choice)
-        made = session.plan(look, choice.options)
-        said = said_again(choice, made.chosen)
-        known = said_of_members(look.assessment)
-        if look.key_error is not None and made.way is Way.RESTORE:
-            said += f" {NAME_A_KEY}"
-        ways: list[Part] = [
-            answer_lines(made),
-            hint_block(hint("To start this recovery, run:", ShellCommand(f"etcd-dr recover run{said}"))),
+    with open_session(invocation, nodes=NodeSearch.OPTIONAL) as session:
+        overview = session.look(choice)
+        recovery_plan = session.plan(overview, choice.options)
+        flags = said_again(choice, recovery_plan.chosen)
+        already_shown = said_of_members(overview.assessment)
+        if overview.key_error is not None and recovery_plan.way is Way.RESTORE:
+            flags += f" {NAME_A_KEY}"
+        methods: list[Part] = [
+            answer_lines(recovery_plan),
+            hint_block(hint("To start this recovery, run:", ShellCommand(f"etcd-dr recover run{flags}"))),
             "",
-            plan_page(made, known=known, in_full=options.verbose),
+            plan_page(recovery_plan, known=already_shown, in_full=options.verbose),
         ]
-        more = hint(
+        next_step = hint(
             "Nothing was changed. To see every step and the other recovery methods, run:",
-            ShellCommand(f"etcd-dr recover plan{said} --verbose"),
+            ShellCommand(f"etcd-dr recover plan{flags} --verbose"),
         )
         if options.verbose:
-            ways += ["", candidate_page(look.candidates, paste=run.paste, known=known)]
-            more = hint(
+            methods += ["", candidate_page(overview.candidates, paste=invocation.paste, known=already_shown)]
+            next_step = hint(
                 "Nothing was changed. To run this recovery without prompts, save the plan and run it:",
-                ShellCommand(f"etcd-dr recover plan{said} -o json > plan.json"),
+                ShellCommand(f"etcd-dr recover plan{flags} -o json > plan.json"),
                 ShellCommand("etcd-dr recover run --plan plan.json --yes"),
             )
-        page = assessment_page(look.assessment, look.lock, ways=ways, in_full=options.verbose)
-        run.answer(plan_document(made), _with_options(run, [page, "", hint_block(more, label="")]))
+        page = assessment_page(overview.assessment, overview.lock, ways=methods, in_full=options.verbose)
+        invocation.answer(
+            plan_document(recovery_plan), _with_options(invocation, [page, "", hint_block(next_step, label="")])
+        )
 
 
-def _with_options(run: Run, page: Part) -> Part:
-    return with_options(page, run.paste.completed)
+def _with_options(invocation: Run, page: Part) -> Part:
+    return with_options(page, invocation.paste.completed)
 
 
-def run_recovery(run: Run, options: RecoverRun) -> None:
+def run_recovery(invocation: Run, options: RecoverRun) -> None:
     choice = parse_plan_choice(options.choice)
-    made = _read_plan(options.plan) if options.plan is not None else None
-    if made is not None and choice != NO_CHOICE:
+    recovery_plan = _read_plan(options.plan) if options.plan is not None else None
+    if recovery_plan is not None and choice != NO_CHOICE:
         raise UsageError(
             "--plan cannot be combined with options that create a new plan",
             next_step="Remove those options, or pass them to `etcd-dr recover plan` when you create the plan.",
         )
-    if made is None and options.yes:
+    if recovery_plan is None and options.yes:
         raise UsageError("--yes requires --plan", next_step=_plan_first(choice))
-    if not options.yes and not run.stdin.isatty():
+    if not options.yes and not invocation.stdin.isatty():
         raise UsageError(
             "a recovery must be confirmed, but standard input is not a terminal", next_step=_plan_first(choice)
         )
-    screen = Screen(run.stderr)
+    screen = Screen(invocation.stderr)
     with open_session(
-        run,
+        invocation,
         state_dir=options.state_dir,
         without_store=options.without_store,
         changes_cluster=True,
@@ -161,38 +179,39 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
         session = opened
         cluster = session.layout.cluster
         cancellation = session.context.cancellation
-        if made is not None:
-            if made.cluster != cluster:
+        if recovery_plan is not None:
+            if recovery_plan.cluster != cluster:
                 raise UsageError(
-                    f"the plan is for cluster {made.cluster}, but the selected cluster is {cluster}",
-                    subject=f"plan {made.short_digest}",
-                    next_step=f"Select the plan's cluster with --cluster {made.cluster}.",
+                    f"the plan is for cluster {recovery_plan.cluster}, but the selected cluster is {cluster}",
+                    subject=f"plan {recovery_plan.short_digest}",
+                    next_step=f"Select the plan's cluster with --cluster {recovery_plan.cluster}.",
                 )
-            session.need_nodes(made)
-            session.check_encryption(made)
-        questions = Questions(run.stdin, screen, subject=cluster, cancellation=cancellation)
-        if made is None:
-            agreed_on = agree_while_held(session, questions, choice, agree=agree_on_plan)
-            if agreed_on is None:
+            session.need_nodes(recovery_plan)
+            session.check_encryption(recovery_plan)
+        prompter = Questions(invocation.stdin, screen, subject=cluster, cancellation=cancellation)
+        if recovery_plan is None:
+            confirmed = run_wizard(session, prompter, choice, dialog=agree_on_plan)
+            if confirmed is None:
                 return
-            session, agreed = agreed_on
-        else:
-            agreed = made
-            if not options.yes:
-                confirm_plan(made, questions)
-        execute_plan(run, session, agreed, ask_for_hands=None if options.yes else questions.has_done)
+            session, recovery_plan = confirmed
+        elif not options.yes:
+            confirm_plan(recovery_plan, prompter)
+
+        execute_plan(invocation, session, recovery_plan, ask_for_hands=None if options.yes else prompter.has_done)
 
 
-def execute_plan(run: Run, session: Session, plan: Plan, *, ask_for_hands: Callable[[ByHand], bool] | None) -> None:
+def execute_plan(
+    invocation: Run, session: Session, plan: Plan, *, ask_for_hands: Callable[[ByHand], bool] | None
+) -> None:
     """Run a confirmed plan, show its progress and print the outcome."""
     outcome = run_plan(
         plan,
         session.with_recipients_for(plan).ports(ask_for_hands=ask_for_hands),
         by=whoami(),
         facts_now=lambda: session.facts_now(plan),
-        on_entry=_shown(run, RunPage(Screen(run.stderr), plan)),
+        on_entry=_shown(invocation, RunPage(Screen(invocation.stderr), plan)),
     )
-    _answer(run, session, outcome)
+    _answer(invocation, session, outcome)
 
 
 def _plan_first(choice: Choice) -> str:
@@ -205,14 +224,16 @@ def _plan_first(choice: Choice) -> str:
 
 
 def _going_on(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str]:
-    """Return the options that a next step repeats."""
-    trusted = [f"--trust-unsigned {shlex.quote(each)}" for each in trust_unsigned or ()]
-    return [*trusted, *(["--take-over"] if take_over else [])]
+    """Return the flags to repeat in hints that resume or abort the same recovery."""
+    flags = [f"--trust-unsigned {shlex.quote(value)}" for value in trust_unsigned or ()]
+    if take_over:
+        flags.append("--take-over")
+    return flags
 
 
-def _open_unfinished(run: Run, options: RecoverResume | RecoverAbort) -> AbstractContextManager[Session]:
+def _open_unfinished(invocation: Run, options: RecoverResume | RecoverAbort) -> AbstractContextManager[Session]:
     return open_session(
-        run,
+        invocation,
         state_dir=options.state_dir,
         without_store=options.without_store,
         changes_cluster=True,
@@ -221,16 +242,18 @@ def _open_unfinished(run: Run, options: RecoverResume | RecoverAbort) -> Abstrac
     )
 
 
-def resume(run: Run, options: RecoverResume) -> int:
-    with _open_unfinished(run, options) as session:
+def resume(invocation: Run, options: RecoverResume) -> int:
+    with _open_unfinished(invocation, options) as session:
         cluster = session.layout.cluster
         cancellation = session.context.cancellation
-        questions = Questions(run.stdin, Screen(run.stderr), subject=cluster, cancellation=cancellation)
-        ask_for_hands = questions.has_done if run.stdin.isatty() else None
-        ports = session.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=ask_for_hands)
+        prompter = Questions(invocation.stdin, Screen(invocation.stderr), subject=cluster, cancellation=cancellation)
+        confirm_manual_step = prompter.has_done if invocation.stdin.isatty() else None
+        ports = session.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=confirm_manual_step)
         recovery_id = session.unfinished(options.recovery)
         if recovery_id is None:
-            return _tell_past(run, session, past_recovery(max(session.journal().recovery_ids()), session.journal()))
+            return _tell_past(
+                invocation, session, past_recovery(max(session.journal().recovery_ids()), session.journal())
+            )
         if (lock := unused_lock(recovery_id, ports)) is not None:
             raise RecoveryError(
                 f"there is nothing to resume. The recovery was interrupted before its first step, but {lock.by} "
@@ -243,116 +266,145 @@ def resume(run: Run, options: RecoverResume) -> int:
                     ShellCommand("etcd-dr recover run"),
                 ),
             )
-        made = known_plan(recovery_id, ports.journal)
-        session.need_nodes(made)
-        with_recipients = session.with_recipients_for(made)
-        ports = with_recipients.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=ask_for_hands)
-        before = JournalProgress.of(ports.journal.entries(recovery_id))
+        recovery_plan = known_plan(recovery_id, ports.journal)
+        session.need_nodes(recovery_plan)
+        with_recipients = session.with_recipients_for(recovery_plan)
+        ports = with_recipients.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=confirm_manual_step)
+        prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
         outcome = resume_recovery(
             recovery_id,
             ports,
             by=whoami(),
-            facts_now=lambda: session.facts_now(made),
+            facts_now=lambda: session.facts_now(recovery_plan),
             take_over=options.take_over,
-            on_entry=_shown(run, RunPage(Screen(run.stderr), made, done=before.done)),
+            on_entry=_shown(invocation, RunPage(Screen(invocation.stderr), recovery_plan, done=prior_progress.done)),
         )
-        if before.state.is_over:
-            return _tell_past(run, session, outcome)
-        _answer(run, session, outcome)
+        if prior_progress.state.is_over:
+            return _tell_past(invocation, session, outcome)
+        _answer(invocation, session, outcome)
         return 0
 
 
-def abort(run: Run, options: RecoverAbort) -> int:
-    look_first = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
-    with _open_unfinished(run, options) as session:
+def abort(invocation: Run, options: RecoverAbort) -> int:
+    check_hint = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
+    with _open_unfinished(invocation, options) as session:
         ports = session.ports(trust_unsigned=options.trust_unsigned or ())
         cluster = session.layout.cluster
         recovery_id = session.unfinished(options.recovery)
         if recovery_id is None:
             past = past_recovery(max(session.journal().recovery_ids()), session.journal())
-            is_taken_back = past.state is RecoveryState.ABORTED
-            return _tell_past(run, session, past) or (0 if is_taken_back else UsageError.exit_status)
+            if exit_status := _tell_past(invocation, session, past):
+                return exit_status
+            return 0 if past.state is RecoveryState.ABORTED else UsageError.exit_status
         lock = unused_lock(recovery_id, ports)
         if lock is not None:
-            told = (
+            message = (
                 f"recovery {recovery_id} was interrupted before its first step. Aborting only releases its recovery "
                 f"lock, which is held by {lock.by} (state directory {lock.place})"
             )
-            confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
+            confirm(invocation, message, cluster=cluster, yes=options.yes, look_first=check_hint)
             release_unused_lock(recovery_id, ports)
-            state = RecoveryState.ABORTED.value
-            told = (
+            message = (
                 f"released the recovery lock held by {lock.by} (state directory {lock.place}). Recovery "
                 f"{recovery_id} had not run any steps"
             )
-            run.answer({"recovery_id": recovery_id, "cluster": cluster, "state": state, "warnings": [told]}, told)
+            document = ReleasedLockDocument(
+                recovery_id=recovery_id, cluster=cluster, state=RecoveryState.ABORTED, warnings=[message]
+            )
+            invocation.answer(document, message)
             return 0
-        made = known_plan(recovery_id, ports.journal)
-        session.need_nodes(made)
-        told = (
+        recovery_plan = known_plan(recovery_id, ports.journal)
+        session.need_nodes(recovery_plan)
+        message = (
             f"aborting recovery {recovery_id} moves the old data back into place. The cluster loses all writes made "
             "since the recovery started. Those writes are not deleted from disk, because the current data "
             "directories are only moved aside"
         )
-        if platform_named(made.platform).has_machine_api:
-            told = (
+        if platform_named(recovery_plan.platform).has_machine_api:
+            message = (
                 f"aborting recovery {recovery_id} stops it at the current step. Changes to Talos nodes, including "
                 "wipes, cannot be undone"
             )
-        confirm(run, told, cluster=made.cluster, yes=options.yes, look_first=look_first)
-        on_entry = _shown(run, RunPage(Screen(run.stderr), made))
+        confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, look_first=check_hint)
+        on_entry = _shown(invocation, RunPage(Screen(invocation.stderr), recovery_plan))
         outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)
-        _answer(run, session, outcome)
+        _answer(invocation, session, outcome)
         return 0
 
 
-def status(run: Run, options: RecoverStatus) -> int:
-    with open_session(run, state_dir=options.state_dir) as session:
+def status(invocation: Run, options: RecoverStatus) -> int:
+    with open_session(invocation, state_dir=options.state_dir) as session:
         journal = session.journal()
         cluster = session.layout.cluster
         now = session.context.clock.now()
         archive = session.archive if session.store is not None else None
         if options.recovery is not None:
-            meant = session.unfinished(options.recovery) or options.recovery
-            one = read_recovery(meant, journal, archive=archive)
-            run.answer(status_document(one), lambda: _with_options(run, status_page(one, now=now)))
+            recovery_id = session.unfinished(options.recovery) or options.recovery
+            recovery = read_recovery(recovery_id, journal, archive=archive)
+            invocation.answer(
+                RecoveryStatusDocument.of(recovery), lambda: _with_options(invocation, status_page(recovery, now=now))
+            )
             return 0
-        found = read_recoveries(journal, archive=archive)
-        is_history = bool(found) and all(each.state.is_over for each in found)
-        present = session.look_now() if is_history else None
+        recoveries = read_recoveries(journal, archive=archive)
+        are_all_finished = bool(recoveries) and all(recovery.state.is_over for recovery in recoveries)
+        current = session.look_now() if are_all_finished else None
 
         def page() -> Page:
-            yield (status_table(found, now=now) if found else f"No recoveries of {cluster} found in {journal.place}.")
-            if is_history:
-                yield ["", "No recovery is in progress.", present_lines(cluster, present)]
+            yield (
+                status_table(recoveries, now=now)
+                if recoveries
+                else f"No recoveries of {cluster} found in {journal.place}."
+            )
+            if are_all_finished:
+                yield ["", "No recovery is in progress.", present_lines(cluster, current)]
 
-        documents = [status_document(each) for each in found]
-        run.answer(
-            {"cluster": cluster, "now": present_document(present), "recoveries": documents},
-            lambda: _with_options(run, page()),
+        document = RecoveryListDocument(
+            cluster=cluster,
+            now=CurrentQuorumDocument.of(current) if current is not None else None,
+            recoveries=[RecoveryStatusDocument.of(recovery) for recovery in recoveries],
         )
-        return NoUsableMember.exit_status if present is not None and present.is_down else 0
+        invocation.answer(document, lambda: _with_options(invocation, page()))
+        return NoUsableMember.exit_status if current is not None and current.is_down else 0
 
 
-def _tell_past(run: Run, session: Session, outcome: RecoveryOutcome) -> int:
-    """Tell of a recovery that was over before, and of what is there now; the status is not 0 where that is not well."""
-    present = session.look_now()
+def _tell_past(invocation: Run, session: Session, outcome: RecoveryOutcome) -> int:
+    """Print a past recovery and the cluster's current state. Return a nonzero status if the cluster is unhealthy."""
+    current = session.look_now()
     now = session.context.clock.now()
     copies = find_local_copies(recoveries_dir(session.state_dir, session.layout.cluster))
-    document = outcome_document(outcome, present) | copies_document(copies)
-    run.answer(document, [_with_options(run, past_page(outcome, present, now=now)), copies_page(copies)])
-    return 0 if present is None or present.is_well else NoUsableMember.exit_status
+    document = _outcome_document(outcome, copies, current)
+    invocation.answer(document, [_with_options(invocation, past_page(outcome, current, now=now)), copies_page(copies)])
+    return 0 if current is None or current.is_well else NoUsableMember.exit_status
 
 
-def _answer(run: Run, session: Session, outcome: RecoveryOutcome) -> None:
+def _answer(invocation: Run, session: Session, outcome: RecoveryOutcome) -> None:
     recoveries = recoveries_dir(session.state_dir, session.layout.cluster)
     copies = find_local_copies(recoveries)
-    page = outcome_page(outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=run.paste)
-    run.answer(outcome_document(outcome) | copies_document(copies), [page, copies_page(copies)])
+    page = outcome_page(
+        outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=invocation.paste
+    )
+    invocation.answer(_outcome_document(outcome, copies), [page, copies_page(copies)])
 
 
-def _shown(run: Run, page: RunPage) -> OnEntry:
-    return (lambda _: None) if run.options.quiet else page.show
+def _outcome_document(
+    outcome: RecoveryOutcome, copies: Sequence[LocalCopy], current: Present | None = None
+) -> RecoveryOutcomeDocument:
+    return RecoveryOutcomeDocument(
+        recovery_id=outcome.plan.recovery_id,
+        cluster=outcome.plan.cluster,
+        way=outcome.plan.way,
+        state=outcome.state,
+        plan_digest=str(outcome.plan.digest),
+        warnings=outcome.warnings,
+        journal_lag=outcome.lag,
+        now=CurrentQuorumDocument.of(current) if current is not None else None,
+        report=outcome.report,
+        unencrypted_copies=[copy_document(copy) for copy in copies],
+    )
+
+
+def _shown(invocation: Run, printer: RunPage) -> OnEntry:
+    return (lambda _: None) if invocation.options.quiet else printer.show
 
 
 def _read_plan(path: Path) -> Plan:

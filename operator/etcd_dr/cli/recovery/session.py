@@ -1,4 +1,4 @@
-"""Opens the session of one `etcd-dr recover` command (wiring/session.py), for as long as it runs."""
+"""Creates the `RecoverySession` for a `recover` or `restore` command from its options and configuration."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ from etcd_dr.workflows.archive import Archive
 
 
 class NodeSearch(Enum):
-    """What a command does if no `control_plane` is configured."""
+    """The node discovery mode, which applies if no `control_plane` is configured."""
 
     NONE = auto()
-    """Uses only this host, and does not prompt."""
+    """Use only this host, and do not prompt."""
     OPTIONAL = auto()
-    """Finds the nodes, and continues without them if that fails."""
+    """Try to discover the nodes, and continue without node access on failure."""
     REQUIRED = auto()
-    """Finds the nodes, and fails without them."""
+    """Discover the nodes, and raise an error on failure."""
     CHECKED = auto()
-    """Like REQUIRED, but records a failure in `Session.node_error` so that the other checks can run."""
+    """Like REQUIRED, but record a failure in `RecoverySession.node_error` so that other checks can still run."""
 
 
 @contextmanager
 def open_session(
-    run: Run,
+    invocation: Run,
     *,
     state_dir: Path | None = None,
     without_store: bool = False,
@@ -56,48 +56,50 @@ def open_session(
     nodes: NodeSearch = NodeSearch.NONE,
     said: Sequence[str] = (),
 ) -> Iterator[Session]:
-    """Open what the configuration names. `said` are options that a next step must repeat to go on with the same recovery.
+    """Open the configured store and control plane, and yield a recovery session.
 
-    A signal cancels the session's context. Answers and pages say what happened, so events are not logged beside. Raises
-    UsageError for what `changes_cluster` where nobody checks who the members are.
+    `resume_flags` are added to any resume or abort command in an error's hint. A signal cancels the session's context.
+    Event logging is disabled because the commands print their own progress.
+
+    Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
-    target = run.target() if nodes is NodeSearch.NONE else run.configured_target()
+    target = invocation.target() if nodes is NodeSearch.NONE else invocation.configured_target()
     if changes_cluster:
         need_checked_members(target)
-    with ExitStack() as opened:
-        place = [f"--state-dir {shlex.quote(str(state_dir))}"] if state_dir is not None else []
-        opened.enter_context(_repeating(place, [*said, *(["--without-store"] if without_store else [])]))
-        context = run.context(opened.enter_context(stopped_by_signals()), with_events=False)
+    with ExitStack() as stack:
+        state_dir_flags = [f"--state-dir {shlex.quote(str(state_dir))}"] if state_dir is not None else []
+        stack.enter_context(_repeating(state_dir_flags, [*said, *(["--without-store"] if without_store else [])]))
+        context = invocation.context(stack.enter_context(stopped_by_signals()), with_events=False)
         store: ObjectStore | None = None
         if target.store is not None:
-            target, store = opened.enter_context(open_meant_store(target, context))
+            target, store = stack.enter_context(open_meant_store(target, context))
         cluster = _name(target, store, context, needs_store=nodes in (NodeSearch.REQUIRED, NodeSearch.CHECKED))
         layout = layout_of(target.store, cluster) if target.store is not None else ClusterLayout("", cluster)
         node_error = None
-        if _searches_nodes(run, target, nodes):
+        if _searches_nodes(invocation, target, nodes):
             archive = Archive(store, layout, context) if store is not None else None
-            target, node_error = _with_nodes(run, target, archive, context, nodes)
+            target, node_error = _with_nodes(invocation, target, archive, context, nodes)
             if changes_cluster:
                 need_checked_members(target)
         plane = None
         if target.control_plane is not None:
-            plane = opened.enter_context(closing(open_control_plane(target, context)))
+            plane = stack.enter_context(closing(open_control_plane(target, context)))
         yield Session(
             target=target,
             store=store,
             layout=layout,
             control_plane=plane,
             context=context,
-            state_dir=state_dir or target.state_dir or usual_state_dir(run.environment),
+            state_dir=state_dir or target.state_dir or usual_state_dir(invocation.environment),
             without_store=without_store or store is None,
             by=whoami(),
-            completed=run.paste.completed,
-            note=run.note,
+            completed=invocation.paste.completed,
+            note=invocation.note,
             node_error=node_error,
         )
 
 
-def _searches_nodes(run: Run, target: Target, search: NodeSearch) -> bool:
+def _searches_nodes(invocation: Run, target: Target, search: NodeSearch) -> bool:
     if search is NodeSearch.NONE or target.control_plane is not None or target.talos is not None:
         return False
     if search is not NodeSearch.OPTIONAL:
@@ -106,24 +108,27 @@ def _searches_nodes(run: Run, target: Target, search: NodeSearch) -> bool:
         return False
     has_only_helm_values = target.chart_secrets is not None and target.watch is None
     is_requested = target.ssh is not None or has_only_helm_values
-    return is_requested or not target.describes_cluster or run.can_detect(target, needs_nodes=True)
+    return is_requested or not target.describes_cluster or invocation.can_detect(target, needs_nodes=True)
 
 
 def _with_nodes(
-    run: Run, target: Target, archive: Archive | None, context: Context, search: NodeSearch
+    invocation: Run, target: Target, archive: Archive | None, context: Context, search: NodeSearch
 ) -> tuple[Target, EtcdDrError | None]:
-    """Return the target with its nodes, or the target without them and the reason."""
-    from etcd_dr.cli.recovery.nodes import find_nodes
+    """Discover the nodes, and return the updated target and any error that the discovery mode tolerates."""
+    from etcd_dr.cli.recovery.nodes import find_nodes  # Loads cryptography, ssl and yaml.
 
     try:
-        detected = find_nodes(run, target, archive, context, is_required=search is not NodeSearch.OPTIONAL)
+        detected = find_nodes(invocation, target, archive, context, is_required=search is not NodeSearch.OPTIONAL)
     except (NodeError, ConfigError, NothingPossible, UsageError) as error:
         has_nothing_else = archive is None and not target.has_members
         if search is NodeSearch.REQUIRED or has_nothing_else:
             raise
         if search is NodeSearch.OPTIONAL:
-            run.note(
-                hint(f"note: continuing without node access: {plain(str(error))}", run.paste.completed(error.next_step))
+            invocation.note(
+                hint(
+                    f"note: continuing without node access: {plain(str(error))}",
+                    invocation.paste.completed(error.next_step),
+                )
             )
         if target.chart_secrets is not None and target.lacks_client_certificate:
             target = target.replace(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
@@ -132,25 +137,28 @@ def _with_nodes(
 
 
 @contextmanager
-def _repeating(place: Sequence[str], said: Sequence[str]) -> Iterator[None]:
-    """Complete the commands of an error: without what was said to come so far, each would end with the refusal before it."""
+def _repeating(state_dir_flags: Sequence[str], resume_flags: Sequence[str]) -> Iterator[None]:
+    """Add the user's flags to the commands in an error's hint.
+
+    Without these flags, the suggested commands would fail on a check that the user has already overridden.
+    """
     try:
         yield
     except EtcdDrError as error:
-        goes_on = [*place, *said]
-        own = {"recover resume": goes_on, "recover abort": goes_on, "recover status": place}
-        error.next_step = Paste(own=own).completed(error.next_step)
+        all_flags = [*state_dir_flags, *resume_flags]
+        flags_by_command = {"recover resume": all_flags, "recover abort": all_flags, "recover status": state_dir_flags}
+        error.next_step = Paste(own=flags_by_command).completed(error.next_step)
         raise
 
 
 def usual_state_dir(environment: Mapping[str, str]) -> Path:
-    """Return where programs keep what must outlive them (XDG base directory specification, $XDG_STATE_HOME).
+    """Return the default state directory, following the XDG Base Directory Specification.
 
-    Raises ConfigError where that is below a home directory and none is known.
+    Raises ConfigError if neither $XDG_STATE_HOME nor the home directory is available.
     """
-    said = environment.get("XDG_STATE_HOME", "")
-    if os.path.isabs(said):  # noqa: PTH117 - it is text
-        return Path(said) / "etcd-dr"
+    state_home = environment.get("XDG_STATE_HOME", "")
+    if os.path.isabs(state_home):  # noqa: PTH117 - the value is a string
+        return Path(state_home) / "etcd-dr"
     return home_directory(instead="Specify a persistent directory with --state-dir DIR") / ".local/state/etcd-dr"
 
 

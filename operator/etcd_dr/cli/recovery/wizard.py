@@ -1,34 +1,30 @@
-"""`etcd-dr recover run` on a terminal: what is known, what is proposed, the plan, and then the user's confirmation.
+"""The interactive recovery wizard. Its entry point is `run_wizard`.
 
-- Each screen says what is known, what is proposed, what it loses, and what happens if you stop here.
-- Nothing is changed before the confirmation, which is the cluster's name and the beginning of the plan's digest: who types
-  it has the plan in front of them.
-- It leads through the same steps as the other commands, and can do nothing that they cannot.
-- Plain lines only, so that it works on a dumb terminal, over ssh, and under a screen reader.
-- An answer that does not fit is asked for again, with what would fit. The end of the input, as Ctrl-D makes it, and a
-  signal, as Ctrl-C does, mean to stop here.
+The wizard shows the assessment, the recovery methods with their data loss, and the plan. The recovery does not start
+until the user types the cluster name and the short plan digest, which ensures that the user has seen the plan.
+Everything that the wizard does is also possible with the non-interactive commands.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TextIO, TypeVar
+from typing import Any, TypeVar
 
 from etcd_dr.cli.output import Screen, draw, hint_block
-from etcd_dr.cli.process import STOP_WORDS, read_answer
+from etcd_dr.cli.recovery.hold import offer_to_block_scheduling, unblock_scheduling
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
     candidate_block,
     candidate_page,
-    instruction_part,
     loss_words,
     plan_page,
     said_of_members,
     way_title,
     with_options,
 )
+from etcd_dr.cli.recovery.prompts import Questions
 from etcd_dr.cli.snapshots.show import parse_choice
 from etcd_dr.commands import Meant
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, Statement
@@ -36,150 +32,86 @@ from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, Way
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import refusal_of
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
-from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
 from etcd_dr.domain.text import moment, plain
 from etcd_dr.errors import Cancelled, NothingPossible, UsageError
-from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.context import Cancellation
+from etcd_dr.hints import hint
 from etcd_dr.wiring.session import Choice, Look, Session
 
-Answer = TypeVar("Answer")
+_DialogResult = TypeVar("_DialogResult", bound=tuple[Session, Plan] | None)
 
 _CANNOT_BE_SEEN = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.SAID_LOST)
 _STATEMENTS = {"l": Statement.LOST, "i": Statement.INTACT, "--lost": Statement.LOST, "--intact": Statement.INTACT}
 
 
-class Questions:
-    """Asks on a terminal. `subject` is what was being done, for the error when it is stopped."""
+def run_wizard(
+    session: Session,
+    prompter: Questions,
+    choice: Choice,
+    *,
+    dialog: Callable[[Session, Questions, Choice], _DialogResult],
+) -> _DialogResult:
+    """Start an interactive recovery and return the result of `dialog`, which prompts the user for a plan.
 
-    def __init__(
-        self,
-        stdin: TextIO,
-        screen: Screen,
-        *,
-        subject: str,
-        cancellation: Cancellation,
-        retry_command: str = "etcd-dr recover run",
-    ) -> None:
-        self.screen = screen
-        self.retry_hint = (
-            hint("To start again, run:", ShellCommand(retry_command)) if retry_command else "Run the command again."
-        )
-        self._stdin = stdin
-        self._subject = subject
-        self._cancellation = cancellation
-
-    def stop_if_cancelled(self) -> None:
-        """Raise Cancelled where a signal came since the last question."""
-        if self._cancellation.is_cancelled:
-            raise self._stopped()
-
-    def choose(self, question: str, answers: Sequence[str], *, default: str | None = None) -> str:
-        """Return one of `answers`; an empty line is the default. `q` and the end of the input raise Cancelled."""
-        choices = "/".join(f"[{answer}]" if answer == default else answer for answer in answers)
-        if default is not None or "no" not in answers:
-            choices += ", q to quit"
-        while True:
-            said = self._line(f"{question} ({choices}): ").lower()
-            if not said and default is not None:
-                return default
-            if said in answers:
-                return said
-            if said in STOP_WORDS:
-                raise self._stopped()
-            self.screen.line(f"Invalid answer. Enter one of: {', '.join(answers)}, q")
-
-    def ask(self, question: str, parse: Callable[[str], Answer]) -> Answer:
-        """Return what `parse` makes of the answer; where it raises UsageError, its reason is shown and the question
-        asked again.
-        """
-        while True:
-            said = self._line(f"{question} (q to quit): ")
-            if said.lower() in STOP_WORDS:
-                raise self._stopped()
-            try:
-                return parse(said)
-            except UsageError as error:
-                draw(self.screen, hint_block(hint(f"{plain(str(error))}.", error.next_step), label=""))
-
-    def confirm_by_typing(self, question: str, wanted: str) -> None:
-        """Return once exactly `wanted` was typed: any other word is no confirmation, and asked again."""
-        while (said := self._line(f"{question}: ")) != wanted:
-            if said.lower() in STOP_WORDS:
-                raise self._stopped()
-            self.screen.line(
-                f"The input does not match. Nothing was changed. Type '{wanted}' to continue, or q to quit."
-            )
-
-    def has_done(self, step: ByHand) -> bool:
-        """Show a step that is done by hand, and return whether the user says that it is done: else they stop here."""
-        draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))
-        draw(self.screen, instruction_part(step.instruction))
-        try:
-            return self.choose("Enter 'done' after you have completed this step", ("done",)) == "done"
-        except Cancelled:
-            return False
-
-    def _line(self, prompt: str) -> str:
-        self.stop_if_cancelled()
-        self.screen.write(plain(prompt))
-        said = read_answer(self._stdin)
-        if not said:
-            self.screen.line()
-            raise self._stopped()
-        return said.strip()
-
-    def _stopped(self) -> Cancelled:
-        return Cancelled(
-            "the recovery was canceled before any changes were made", subject=self._subject, next_step=self.retry_hint
-        )
-
-
-def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tuple[Session, Plan] | None:
-    """Lead the user to a confirmed plan; None where there is nothing to do. Raises Cancelled, NothingPossible.
-
-    The session that is returned has the key that was asked for on the way.
+    If etcd runs in a StatefulSet, the wizard first offers to block pod scheduling. It removes that block again if the
+    dialog fails or returns no plan.
     """
-    _title(questions.screen, 1, "Assessment")
-    draw(questions.screen, "Checking the members, the nodes and the store. This check makes no changes.")
-    look = _look(session, questions, choice)
-    asked = ask_about_unseen(look, questions, choice)
-    if asked != choice:
-        choice = asked
-        look = _look(session, questions, asked)
-    if any(each.way is Way.RESTORE and each.is_recommended for each in look.candidates):
-        session, look = _ask_for_key(session, look, questions, choice)
-    candidate = _choose(look, questions, choice.options)
+    blocked_scheduling = offer_to_block_scheduling(session, prompter)
+    has_plan = False
+    try:
+        result = dialog(session, prompter, choice)
+        has_plan = result is not None
+    finally:
+        if blocked_scheduling and not has_plan:
+            unblock_scheduling(session, prompter.screen)
+    return result
+
+
+def agree_on_plan(session: Session, prompter: Questions, choice: Choice) -> tuple[Session, Plan] | None:
+    """Guide the user through choosing a recovery method and confirming its plan.
+
+    Returns the session, including any decryption key that the user supplied, and the plan. Returns None if no recovery
+    is needed. Raises Cancelled if the user quits, or NothingPossible if the recovery is not possible.
+    """
+    _title(prompter.screen, 1, "Assessment")
+    draw(prompter.screen, "Checking the members, the nodes and the store. This check makes no changes.")
+    overview = _look(session, prompter, choice)
+    updated_choice = ask_about_unseen(overview, prompter, choice)
+    if updated_choice != choice:
+        choice = updated_choice
+        overview = _look(session, prompter, updated_choice)
+    if any(method.way is Way.RESTORE and method.is_recommended for method in overview.candidates):
+        session, overview = _ask_for_key(session, overview, prompter, choice)
+    candidate = _choose(overview, prompter, choice.options)
     if candidate is None:
         return None
     if candidate.way is Way.RESTORE and not candidate.is_recommended:
-        session, look = _ask_for_key(session, look, questions, choice)
-        candidate = next(each for each in look.candidates if each.way is Way.RESTORE)
-    named = _ask_for_moment(look, candidate, questions, choice.options)
-    if named is not None:
-        choice = replace(choice, options=replace(choice.options, way=Way.RESTORE, selector=named))
-        look = session.look(choice)
-        questions.stop_if_cancelled()
-        candidate = next(each for each in look.candidates if each.way is Way.RESTORE)
-        draw(questions.screen, candidate_block(candidate))
+        session, overview = _ask_for_key(session, overview, prompter, choice)
+        candidate = next(method for method in overview.candidates if method.way is Way.RESTORE)
+    selector = _ask_for_moment(overview, candidate, prompter, choice.options)
+    if selector is not None:
+        choice = replace(choice, options=replace(choice.options, way=Way.RESTORE, selector=selector))
+        overview = session.look(choice)
+        prompter.stop_if_cancelled()
+        candidate = next(method for method in overview.candidates if method.way is Way.RESTORE)
+        draw(prompter.screen, candidate_block(candidate))
         if not candidate.is_possible:
             raise NothingPossible(
                 problem_summary(candidate.obstacle),
-                subject=look.assessment.cluster,
-                next_step=hint(problem_advice(candidate.obstacle), questions.retry_hint),
+                subject=overview.assessment.cluster,
+                next_step=hint(problem_advice(candidate.obstacle), prompter.retry_hint),
             )
     if candidate.needs:
-        choice = confirm_needs(candidate, questions, choice)
-        look = session.look(choice)
-        questions.stop_if_cancelled()
-    plan = session.plan(look, choice.options, None if candidate.needs else candidate)
-    confirm_plan(plan, questions)
+        choice = confirm_needs(candidate, prompter, choice)
+        overview = session.look(choice)
+        prompter.stop_if_cancelled()
+    plan = session.plan(overview, choice.options, None if candidate.needs else candidate)
+    confirm_plan(plan, prompter)
     return session, plan
 
 
-def _ask_for_key(session: Session, look: Look, questions: Questions, choice: Choice) -> tuple[Session, Look]:
-    """Ask for the file with the key until one opens the snapshot, or the user goes on without."""
+def _ask_for_key(session: Session, overview: Look, prompter: Questions, choice: Choice) -> tuple[Session, Look]:
+    """Prompt for an age identity file until one decrypts the snapshot or the user skips the prompt."""
 
     def parse(said: str) -> Path | None:
         path = Path(said).expanduser()
@@ -191,99 +123,105 @@ def _ask_for_key(session: Session, look: Look, questions: Questions, choice: Cho
             )
         return path if said else None
 
-    while look.key_error is not None:
-        questions.screen.line()
-        draw(questions.screen, plain(f"No available key can decrypt the snapshot: {look.key_error}"))
-        path = questions.ask("Enter the path to the age identity file, or press Enter to skip", parse)
+    while overview.key_error is not None:
+        prompter.screen.line()
+        draw(prompter.screen, plain(f"No available key can decrypt the snapshot: {overview.key_error}"))
+        path = prompter.ask("Enter the path to the age identity file, or press Enter to skip", parse)
         if path is None:
             break
         session = session.with_identity(path)
-        look = session.look(choice)
-    return session, look
+        overview = session.look(choice)
+    return session, overview
 
 
-def _look(session: Session, questions: Questions, choice: Choice) -> Look:
-    look = session.look(choice)
-    questions.stop_if_cancelled()
-    draw(questions.screen, with_options(assessment_page(look.assessment, look.lock), session.completed))
-    return look
+def _look(session: Session, prompter: Questions, choice: Choice) -> Look:
+    overview = session.look(choice)
+    prompter.stop_if_cancelled()
+    draw(prompter.screen, with_options(assessment_page(overview.assessment, overview.lock), session.completed))
+    return overview
 
 
-def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice:
+def ask_about_unseen(overview: Look, prompter: Questions, choice: Choice) -> Choice:
     """Prompt for the state of each member that cannot be inspected, and return the updated choice."""
     statements = dict(choice.statements)
-    for member in look.assessment.members:
+    for member in overview.assessment.members:
         if member.verdict not in _CANNOT_BE_SEEN or member.name in statements:
             continue
-        questions.screen.line()
+        prompter.screen.line()
         draw(
-            questions.screen,
+            prompter.screen,
             f"Member {member.name} cannot be queried, and its node cannot be inspected from this machine.",
         )
         draw(
-            questions.screen,
+            prompter.screen,
             "If the member still has its data, you may only need to start it. A restore would lose recent writes.",
         )
         if not member.node:
             draw(
-                questions.screen,
+                prompter.screen,
                 "If this member is running in another cluster, such as the snapshot's source cluster, enter 'l'. "
                 "etcd-dr then excludes the member from the recovery and does not modify it.",
             )
         question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
-        answer = questions.choose(question, ("l", "i", "u"), default="u")
-        if answer in _STATEMENTS:
-            statements[member.name or member.node] = _STATEMENTS[answer]
+        response = prompter.choose(question, ("l", "i", "u"), default="u")
+        if response in _STATEMENTS:
+            statements[member.name or member.node] = _STATEMENTS[response]
     return replace(choice, statements=statements)
 
 
-def _choose(look: Look, questions: Questions, options: PlanOptions) -> Candidate | None:
-    _title(questions.screen, 2, "Recovery methods")
-    known = said_of_members(look.assessment)
-    draw(questions.screen, candidate_page(look.candidates, paste=None, known=known, in_full=False))
-    possible = {str(number): c for number, c in enumerate(look.candidates, start=1) if c.is_possible}
+def _choose(overview: Look, prompter: Questions, options: PlanOptions) -> Candidate | None:
+    _title(prompter.screen, 2, "Recovery methods")
+    already_shown = said_of_members(overview.assessment)
+    draw(prompter.screen, candidate_page(overview.candidates, paste=None, known=already_shown, in_full=False))
+    possible = {
+        str(number): candidate for number, candidate in enumerate(overview.candidates, start=1) if candidate.is_possible
+    }
     if not possible:
-        raise refusal_of(look.candidates, look.assessment)
+        raise refusal_of(overview.candidates, overview.assessment)
     default = next((number for number, candidate in possible.items() if _is_preferred(candidate, options)), None)
-    questions.screen.line()
-    draw(questions.screen, "Nothing has been changed. You can review the plan before the recovery starts.")
-    chosen = possible[questions.choose("Choose a method", tuple(possible), default=default)]
+    prompter.screen.line()
+    draw(prompter.screen, "Nothing has been changed. You can review the plan before the recovery starts.")
+    chosen = possible[prompter.choose("Choose a method", tuple(possible), default=default)]
     if chosen.way is Way.NOTHING:
-        draw(questions.screen, "No recovery is needed.")
+        draw(prompter.screen, "No recovery is needed.")
         return None
     return chosen
 
 
-def _ask_for_moment(look: Look, candidate: Candidate, questions: Questions, options: PlanOptions) -> Selector | None:
-    """Return the moment that a cluster which serves goes back to; None: the newest snapshot, or nothing is to be asked."""
-    log = look.survey.gathered.log.value
-    goes_back = (
-        candidate.way is Way.RESTORE and look.assessment.quorum is QuorumStatus.HELD and options.selector is None
+def _ask_for_moment(overview: Look, candidate: Candidate, prompter: Questions, options: PlanOptions) -> Selector | None:
+    """Prompt for a restore point when rolling back a cluster that has quorum and a change log.
+
+    Returns None if the prompt does not apply or if the user chooses the newest snapshot.
+    """
+    log = overview.survey.gathered.log.value
+    is_rollback = (
+        candidate.way is Way.RESTORE and overview.assessment.quorum is QuorumStatus.HELD and options.selector is None
     )
-    if not goes_back or log is None or log.newest is None or candidate.moment is not None:
+    if not is_rollback or log is None or log.newest is None or candidate.moment is not None:
         return None
-    questions.screen.line()
+    prompter.screen.line()
     draw(
-        questions.screen,
+        prompter.screen,
         f"You can restore to any point in time in the change log, up to {moment(log.newest.until)}.",
     )
-    return questions.ask(
+    return prompter.ask(
         "Enter a time (such as 10:42) or a revision, or press Enter for the newest snapshot", _parse_moment_or_revision
     )
 
 
-def _parse_moment_or_revision(said: str) -> Selector | None:
-    """Return what was named; None for nothing. Raises UsageError."""
-    if not said:
+def _parse_moment_or_revision(response: str) -> Selector | None:
+    """Parse a time or a revision, or return None for empty input. Raises UsageError if the input is invalid."""
+    if not response:
         return None
-    is_revision = said.isdecimal()
-    return parse_choice(Meant(revision=int(said)) if is_revision else Meant(at=said))
+    is_revision = response.isdecimal()
+    return parse_choice(Meant(revision=int(response)) if is_revision else Meant(at=response))
 
 
 def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
-    """Whether it is what the options named, or what is recommended where they named none.
+    """Return whether a candidate should be the default choice.
 
-    Who names a moment means the restore; what this needs is confirmed next.
+    The default is the method specified in the options, or else the recommended method. A specified restore point
+    selects the restore even if it still needs confirmation.
     """
     if options.way is None:
         return candidate.is_recommended
@@ -292,25 +230,28 @@ def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
     return candidate.way is options.way and candidate.is_ready and options.member in ("", candidate.target)
 
 
-def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) -> Choice:
-    """Have each option confirmed that a way needs, and return the choice with them. Raises Cancelled."""
+def confirm_needs(candidate: Candidate, prompter: Questions, choice: Choice) -> Choice:
+    """Prompt the user to confirm each flag that a recovery method requires, and return the updated choice.
+
+    Raises Cancelled if the user declines any flag.
+    """
     statements = dict(choice.statements)
     options = replace(choice.options, way=candidate.way)
     if candidate.way is Way.RESTORE and options.selector is None:
-        # What was shown, though a newer one may be there by now.
+        # Use the restore point that was displayed, even if a newer one exists by now.
         shown = AtTime(candidate.moment.at) if candidate.moment is not None else parse_selector(candidate.target)
         options = replace(options, selector=shown)
-    questions.screen.line()
+    prompter.screen.line()
     for reason in candidate.because:
-        draw(questions.screen, hint_block(reason, label="Confirmation required: "))
-    for said in candidate.needs:
-        if questions.choose(f"Continue with {said}?", ("yes", "no")) == "no":
+        draw(prompter.screen, hint_block(reason, label="Confirmation required: "))
+    for required_flag in candidate.needs:
+        if prompter.choose(f"Continue with {required_flag}?", ("yes", "no")) == "no":
             raise Cancelled(
-                f"{said} was not confirmed, so nothing was changed",
-                subject=said,
-                next_step=questions.retry_hint,
+                f"{required_flag} was not confirmed, so nothing was changed",
+                subject=required_flag,
+                next_step=prompter.retry_hint,
             )
-        option, _, value = said.rpartition(" ")
+        option, _, value = required_flag.rpartition(" ")
         if option in _STATEMENTS:
             statements[value] = _STATEMENTS[option]
         elif option == "--snapshot":
@@ -320,27 +261,27 @@ def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) ->
         elif option:  # --method METHOD --member MEMBER
             options = replace(options, member=value)
         else:  # a flag, such as --roll-back
-            flag: dict[str, Any] = {said.removeprefix("--").replace("-", "_"): True}
+            flag: dict[str, Any] = {required_flag.removeprefix("--").replace("-", "_"): True}
             options = replace(options, **flag)
     return Choice(statements, options)
 
 
-def confirm_plan(plan: Plan, questions: Questions) -> None:
-    """Show a plan and have it confirmed. Raises Cancelled."""
-    screen = questions.screen
+def confirm_plan(plan: Plan, prompter: Questions) -> None:
+    """Show a plan and prompt for confirmation. Raises Cancelled if the user quits."""
+    screen = prompter.screen
     _title(screen, 3, "Plan")
     draw(screen, (way_title(plan.chosen), "strong"), plan_page(plan, known=plan.chosen.reasons), "")
     question = "Enter 'see' to show every step, or 'go' to continue to the final confirmation"
-    while questions.choose(question, ("go", "see"), default="go") == "see":
+    while prompter.choose(question, ("go", "see"), default="go") == "see":
         draw(screen, plan_page(plan, in_full=True), "")
     _title(screen, 4, "Confirmation")
     draw(screen, hint_block(loss_words(plan.chosen.loss), label="Data loss: "))
-    ask_for_confirmation(plan, questions)
+    ask_for_confirmation(plan, prompter)
 
 
-def ask_for_confirmation(plan: Plan, questions: Questions) -> None:
-    """Return after the user has typed the cluster's name and the plan's digest. Raises Cancelled."""
-    screen = questions.screen
+def ask_for_confirmation(plan: Plan, prompter: Questions) -> None:
+    """Require the user to type the cluster name and the plan digest. Raises Cancelled if the user quits."""
+    screen = prompter.screen
     if any(step.kind == "talos-wipe" for step in plan.steps):
         draw(
             screen,
@@ -355,8 +296,10 @@ def ask_for_confirmation(plan: Plan, questions: Questions) -> None:
             "Every step is recorded in a journal. You can interrupt the recovery with Ctrl-C, then resume or abort it.",
         )
     screen.line("If you quit now, nothing is changed.")
-    wanted = f"{plan.cluster} {plan.short_digest}"
-    questions.confirm_by_typing(f"To start the recovery, type the cluster name and the plan digest ({wanted})", wanted)
+    expected = f"{plan.cluster} {plan.short_digest}"
+    prompter.confirm_by_typing(
+        f"To start the recovery, type the cluster name and the plan digest ({expected})", expected
+    )
 
 
 def _title(screen: Screen, number: int, text: str) -> None:

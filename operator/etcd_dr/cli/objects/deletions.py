@@ -1,0 +1,236 @@
+"""Lists the deletions in the change log for `etcd-dr objects list --deleted --since TIME`.
+
+The search is fast because it reads only names. It omits short-lived objects such as pods unless the user selects them
+explicitly.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from etcd_dr.cli.objects.asked import Sources
+from etcd_dr.cli.output import Cell, HintBlock, Page, hint_block, table
+from etcd_dr.cli.run import Run
+from etcd_dr.commands import ObjectsList
+from etcd_dr.documents.objects import DeletionListDocument, LoggedDeletionDocument, UnrecordedPeriodDocument
+from etcd_dr.domain.database import key_of
+from etcd_dr.domain.object_keys import ANY_PREFIX, likely_prefix, normal_prefix
+from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.domain.snapshots.selection import parse_moment
+from etcd_dr.domain.text import count, is_ahead, long_duration
+from etcd_dr.domain.text import moment as moment_words
+from etcd_dr.domain.timestamps import time_document
+from etcd_dr.errors import SnapshotNotFound, UsageError
+from etcd_dr.hints import ShellCommand, hint
+
+if TYPE_CHECKING:
+    from etcd_dr.workflows.objects.logged import Gap, LoggedObjects  # Loads numpy.
+
+_TOGETHER = timedelta(minutes=1)
+"""Deletions in one namespace that are at most this far apart are treated as a single incident."""
+_MOST_COMMANDS = 5
+_MOST_GAPS = 5
+_UNFIT = {
+    "--at": "--since always lists deletions up to the present",
+    "--from": "--since uses the change log instead of a snapshot",
+    "--selector": "the change log does not record the labels of deleted objects",
+}
+
+
+def preview_hint(invocation: Run, commands: Sequence[str]) -> HintBlock:
+    """Return a hint that lists the commands to preview a restore. The hint is empty if there are no commands."""
+    text = hint("To preview the restore, run:", *map(ShellCommand, commands)) if commands else ""
+    return hint_block(invocation.paste.completed(text), label="")
+
+
+def list_logged_deletions(
+    invocation: Run, sources: Sources, selection: Wanted, options: ObjectsList, *, now: datetime
+) -> None:
+    """List the deletions in the change log since the `--since` time, newest first.
+
+    Raises SnapshotNotFound if there is no change log, or UsageError if the options are invalid.
+    """
+    since = options.since or ""
+    prefix = options.storage.etcd_prefix
+    incompatible = {"--from": options.origin.from_, "--at": options.origin.at, "--selector": selection.labels}
+    if option := next((name for name, value in incompatible.items() if value), None):
+        raise UsageError(
+            f"this option cannot be used with {option}, because {_UNFIT[option]}",
+            subject="--since",
+            next_step=hint(
+                f"Run the command without {option}:",
+                ShellCommand(f"etcd-dr objects list --deleted --since {shlex.quote(since)}"),
+            ),
+        )
+    start = parse_moment(since, now=now)
+    with sources.open_log() as logged:
+        if not logged.log.spans:
+            raise SnapshotNotFound(
+                "there is no change log, so only deletions from the last few minutes can be listed",
+                subject=logged.ports.archive.cluster,
+                next_step=hint(
+                    "List the recent deletions:",
+                    ShellCommand("etcd-dr objects list --deleted"),
+                    "To record all future deletions, enable continuous recording. See `etcd-dr docs record-changes`.",
+                ),
+            )
+        log_end = max(span.until for span in logged.log.spans)
+        if start.moment > log_end and is_ahead(start.moment, now=now):
+            raise UsageError(
+                "the time is in the future",
+                subject=f"--since {time_document(start.moment)}",
+                next_step=hint(
+                    "Specify a time in the past, for example:",
+                    ShellCommand("etcd-dr objects list --deleted --since 1h"),
+                ),
+            )
+        gaps = logged.gaps(start.moment)
+        changes = logged.gone_since(selection, start.moment)
+        rows = [_Logged.of(key_of(change.record), change.revision, at=change.at) for change in changes]
+        for gap in gaps:
+            rows += [_Logged.of(key, gap.revision + 1, gap=gap) for key in logged.vanished_over(gap, selection)]
+    rows = [row for row in rows if prefix is None or row.etcd_prefix == normal_prefix(prefix)]
+    rows.sort(key=lambda row: row.order, reverse=True)
+    if start.assumption:
+        invocation.note(f"interpreted the time as {time_document(start.moment)}, assuming {start.assumption}")
+    for line in _covered_lines(logged, start.moment, gaps, now=now):
+        invocation.note(invocation.paste.completed(line))
+    if not rows and start.moment <= log_end:
+        invocation.note("no matching deletions found in this time range (recreated objects are not listed)")
+
+    def page() -> Page:
+        cells: list[tuple[Cell, ...]] = []
+        for row in rows:
+            after = "after " if row.deleted_between else ""
+            when = f"{after}{moment_words(row.since)}" if row.since is not None else ""
+            cells.append((when, row.namespace or "-", f"{row.resource}/{row.name}", row.revision))
+        if rows:
+            yield table(("DELETED", "NAMESPACE", "OBJECT", "REVISION"), cells, right=("REVISION",))
+        yield preview_hint(invocation, list(islice(_commands(rows), _MOST_COMMANDS)))
+
+    document = DeletionListDocument(
+        source="log",
+        since=start.moment,
+        gaps=[UnrecordedPeriodDocument(since=gap.since, until=gap.until) for gap in gaps],
+        counts=[],
+        objects=[row.to_document() for row in rows],
+    )
+    invocation.answer(document, page)
+
+
+def _covered_lines(logged: LoggedObjects, since: datetime, gaps: Sequence[Gap], *, now: datetime) -> Iterator[str]:
+    """Yield notes that describe the searched time range and any gaps in the change log."""
+    log_start = min(span.since for span in logged.log.spans)
+    log_end = max(span.until for span in logged.log.spans)
+    if since > log_end:
+        yield hint(
+            f"The change log ends at {moment_words(log_end)}. To list the deletions in etcd's recent history, run:",
+            ShellCommand("etcd-dr objects list --deleted"),
+        )
+    else:
+        yield f"Searched the change log from {moment_words(max(log_start, since))} to {moment_words(log_end)}."
+    for gap in gaps[:_MOST_GAPS]:
+        detail = (
+            "Deletions in this gap were detected by comparing snapshots."
+            if gap.around
+            else "Deletions in this gap are not listed."
+        )
+        length = long_duration(gap.until - gap.since)
+        yield f"Nothing was recorded from {moment_words(gap.since)} to {moment_words(gap.until)} ({length}). {detail}"
+    if len(gaps) > _MOST_GAPS:
+        yield f"{count(len(gaps) - _MOST_GAPS, 'older gap')} not shown. To list all gaps, use -o json."
+    if not logged.log.is_followed(now=now):
+        yield hint("Continuous recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))
+
+
+@dataclass(frozen=True, slots=True)
+class _Logged:
+    """A deletion found by searching the change log. The object still existed at `revision - 1`.
+
+    `deleted_at` is accurate to the second. If the deletion happened during a gap in the log, `deleted_between` is set
+    instead.
+    """
+
+    namespace: str | None
+    resource: str
+    name: str
+    deleted_at: datetime | None
+    deleted_between: tuple[datetime, datetime] | None
+    revision: int
+    etcd_prefix: str
+
+    @classmethod
+    def of(cls, key: bytes, revision: int, *, at: datetime | None = None, gap: Gap | None = None) -> _Logged:
+        location = ANY_PREFIX.place_of(key)
+        if location is None:
+            raise AssertionError("only Kubernetes objects can be listed")
+        return cls(
+            namespace=location.rest[0] if len(location.rest) > 1 else None,
+            resource=f"{location.resource}.{location.group}"
+            if location.group and not location.own_resource
+            else location.resource,
+            name=location.rest[-1],
+            deleted_at=at.replace(microsecond=0) if at is not None else None,
+            deleted_between=(gap.since.replace(microsecond=0), gap.until) if gap is not None else None,
+            revision=revision,
+            etcd_prefix=likely_prefix(key),
+        )
+
+    @property
+    def since(self) -> datetime | None:
+        """The earliest time at which the deletion could have happened, if known."""
+        return self.deleted_at or (self.deleted_between[0] if self.deleted_between else None)
+
+    @property
+    def order(self) -> tuple[bool, datetime, int]:
+        return self.since is not None, self.since or datetime.min.replace(tzinfo=UTC), self.revision
+
+    def to_document(self) -> LoggedDeletionDocument:
+        return LoggedDeletionDocument(
+            namespace=self.namespace,
+            resource=self.resource,
+            name=self.name,
+            deleted_at=self.deleted_at,
+            deleted_between=self.deleted_between,
+            revision=self.revision,
+            etcd_prefix=self.etcd_prefix,
+        )
+
+
+@dataclass(slots=True)
+class _DeletionBurst:
+    """A series of closely spaced deletions in one namespace."""
+
+    namespace: str
+    earliest: _Logged
+
+
+def _commands(rows: Sequence[_Logged]) -> Iterator[str]:
+    """Yield a dry-run restore command for the state before each burst of deletions. `rows` must be newest first."""
+    bursts: list[_DeletionBurst] = []
+    for row in rows:
+        namespace = row.namespace or (row.name if row.resource == "namespaces" else "")
+        if not namespace:
+            continue
+        for burst in bursts:
+            is_same_namespace = burst.namespace == namespace and burst.earliest.etcd_prefix == row.etcd_prefix
+            if is_same_namespace and _is_soon_after(burst.earliest.since, row.since):
+                burst.earliest = row
+                break
+        else:
+            bursts.append(_DeletionBurst(namespace, row))
+
+    is_shared = len({burst.earliest.etcd_prefix for burst in bursts}) > 1
+    for burst in bursts:
+        prefix_flag = f" --etcd-prefix {shlex.quote(burst.earliest.etcd_prefix)}" if is_shared else ""
+        revision = burst.earliest.revision - 1
+        yield f"etcd-dr objects restore -n {shlex.quote(burst.namespace)} --revision {revision} --dry-run{prefix_flag}"
+
+
+def _is_soon_after(later: datetime | None, at: datetime | None) -> bool:
+    return later is None or at is None or later - at <= _TOGETHER

@@ -1,0 +1,283 @@
+"""Terminal output for the progress, status and outcome of a recovery."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import datetime, timedelta
+from threading import Lock
+
+from etcd_dr.cli.output import STYLE_OF, Cell, HintBlock, Page, Part, Screen, facts, hint_block, hint_cell, table
+from etcd_dr.cli.recovery.pages import (
+    _AS_IT_IS,
+    STANDING_WORDS,
+    _listed,
+    _step_words,
+    _warnings,
+    as_sentence,
+    loss_words,
+)
+from etcd_dr.domain.recovery.assessment import Present
+from etcd_dr.domain.recovery.candidate import Way
+from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.problems import problem_summary
+from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
+from etcd_dr.domain.recovery.status import RecoveryStatus
+from etcd_dr.domain.recovery.steps import AwaitJoined, MembersWait, TalosAwaitReady
+from etcd_dr.domain.text import ago, count, duration, for_count, moment, plain
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.paste import Paste
+from etcd_dr.workflows.recovery.run import RecoveryOutcome
+
+_STATE_LABELS = {"under-way": "in progress", "open": "started", "to-do": "pending"}
+_WAITS = (MembersWait, AwaitJoined, TalosAwaitReady)
+_STEP_WORDS = {EntryKind.DONE: "done", EntryKind.FAILED: "FAILED", EntryKind.UNDONE: "undone"}
+_RUN_WORDS = {
+    EntryKind.BEGUN: "recovery {id} started",
+    EntryKind.RESUMED: "recovery {id} resumed",
+    EntryKind.ABORTING: "aborting recovery {id}",
+    EntryKind.FINISHED: "recovery {id} finished",
+    EntryKind.ABORTED: "recovery {id} aborted",
+}
+
+
+def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: Paste = _AS_IT_IS) -> Page:
+    """Yield the result of a recovery, including its duration, its data loss and any remaining manual steps."""
+    plan = outcome.plan
+    report = outcome.report
+    is_finished = outcome.state is RecoveryState.FINISHED
+    if not is_finished:
+        yield f"recovery {plan.recovery_id} was aborted, and the previous state was restored", "doubtful"
+    elif plan.way is Way.RESERVE and not report.verification:
+        yield f"the volumes of {plan.cluster} are reattached, but the cluster is not available yet", "doubtful"
+    elif report.still_out:
+        yield (
+            (
+                f"{plan.cluster} is available and verified, but {', '.join(report.still_out)} "
+                f"{for_count(len(report.still_out), 'is', 'are')} not recovered yet"
+            ),
+            "doubtful",
+        )
+    else:
+        yield f"{plan.cluster} is recovered and verified", "good"
+    yield facts(_outcome_rows(outcome, report_path=report_path, paste=paste))
+    yield _listed("Remaining manual steps:", [*map(paste.completed, report.afterwards)] if is_finished else ())
+    yield _warnings(map(paste.completed, outcome.warnings), style="doubtful")
+
+
+def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -> Iterator[tuple[str, Cell]]:
+    report = outcome.report
+    verification = outcome.report.verification
+    yield "recovery", outcome.plan.recovery_id
+    if report.recovery_seconds is not None:
+        yield "recovery time", _recovery_time(report)
+    if outcome.state is RecoveryState.FINISHED:
+        yield "expected data loss", loss_words(report.planned_loss)
+        if outcome.plan.way in (Way.RESTORE, Way.REBUILD):
+            yield "actual data loss", found_loss(report) or "unknown (cannot be measured)"
+        if safety := report.safety_snapshot:
+            yield (
+                "safety snapshot",
+                f"{safety['snapshot_id']} (contains the discarded writes up to revision {safety.get('revision')})",
+            )
+        if verification.get("hash") is not None:
+            members = "1 member" if verification.get("members") == 1 else f"{verification.get('members')} members"
+            text = f"{verification['hash']} on {members} at revision {verification.get('revision')}"
+            yield "HashKV", f"{text}{', as expected' if verification.get('is_as_predicted') else ''}"
+        if verification.get("written_at_revision") is not None:
+            yield "write and read test", f"passed at revision {verification['written_at_revision']}"
+        yield from (("Kubernetes", hint_cell(text)) for text in _kubernetes_words(report.kubernetes))
+    for number, (node, path) in enumerate(sorted(report.set_aside.items())):
+        yield "" if number else "old data", f"{node}: {path}"
+    yield "report", report_path
+    yield "step details", (paste.command(f"etcd-dr recover status {outcome.plan.recovery_id}"), "whole")
+
+
+def past_page(outcome: RecoveryOutcome, current: Present | None, *, now: datetime) -> Page:
+    """Yield a summary of a previously finished or aborted recovery, followed by the cluster's current status."""
+    plan = outcome.plan
+    ended_at = outcome.report.ended_at
+    when = f" {ago(ended_at, now=now)} ({moment(ended_at)})" if ended_at is not None else ""
+    yield (
+        (
+            f"nothing to do: recovery {plan.recovery_id} of {plan.cluster} "
+            f"{'already finished' if outcome.state is RecoveryState.FINISHED else 'was already aborted'}{when}"
+        ),
+        "weak",
+    )
+    yield from present_lines(plan.cluster, current)
+    yield hint_block(
+        hint("To see its steps, run:", ShellCommand(f"etcd-dr recover status {plan.recovery_id}")), label=""
+    )
+    yield _warnings(outcome.warnings, style="doubtful")
+
+
+def present_lines(cluster: str, current: Present | None) -> Page:
+    """Yield the cluster's current quorum status and the suggested next command."""
+    if current is None:
+        yield f"current status of {cluster}: not checked, because no members or nodes are configured"
+        return
+    text, style = STANDING_WORDS[current.quorum]
+    yield (
+        f"current status of {cluster}: {current.data_warning or text}",
+        style if current.is_well and not current.data_warning else "bad",
+    )
+    yield as_sentence(current.reason)
+    if current.next_step:
+        action = "Start an interactive recovery:" if current.is_down else "Assess the cluster:"
+        yield hint_block(hint(action, ShellCommand(current.next_step)))
+
+
+def _kubernetes_words(results: Facts) -> Iterator[str]:
+    """Yield the notable results of the Kubernetes check that follows a recovery."""
+    if results.get("pod_ran_on"):
+        yield f"a test pod ran on {results['pod_ran_on']}"
+    if results.get("pod_refused"):
+        yield f"the test pod was skipped because the cluster rejected it: {results['pod_refused']}"
+    if results.get("not_asked"):
+        yield hint(
+            f"not checked: {results['not_asked']}", "Check the nodes manually:", ShellCommand("kubectl get nodes")
+        )
+    if results.get("silent_nodes"):
+        yield f"nodes that have not reported yet: {results['silent_nodes']}"
+
+
+def _recovery_time(report: RecoveryReport) -> str:
+    until_etcd = duration(timedelta(seconds=report.recovery_seconds or 0))
+    if report.kubernetes_seconds is None:
+        return until_etcd
+    until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
+    return (
+        f"{until_etcd} until etcd was recovered and verified, {until_kubernetes} until Kubernetes could run a test pod"
+    )
+
+
+def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
+    """Yield a table of recoveries, followed by the commands to resume or abort the unfinished ones."""
+    rows = (
+        (
+            status.recovery_id,
+            status.way,
+            (_state_label(status.state.value), STYLE_OF[status.state]),
+            f"{status.done_count}/{len(status.steps)}",
+            ago(status.begun_at, now=now) if status.begun_at else None,
+            ago(status.ended_at, now=now) if status.ended_at else None,
+            status.made_by,
+        )
+        for status in statuses
+    )
+    headings = ("RECOVERY", "METHOD", "STATE", "STEPS", "STARTED", "ENDED", "BY")
+    yield table(headings, rows, right=("STEPS",), unknown="-")
+    yield from map(_next_commands, statuses)
+
+
+def _state_label(state: str) -> str:
+    return _STATE_LABELS.get(state, state)
+
+
+def _next_commands(status: RecoveryStatus) -> HintBlock:
+    if not status.commands:
+        return hint_block("")
+    is_aborting = status.state is RecoveryState.ABORTING
+    action = "Finish aborting the recovery:" if is_aborting else "Resume or abort the recovery:"
+    return hint_block(hint(action, *map(ShellCommand, status.commands)))
+
+
+def instruction_part(instruction: str) -> Part:
+    """Render the instruction of a manual step.
+
+    A single-line instruction is not wrapped, because plans from earlier releases embed the command in that line.
+    """
+    return hint_block(instruction, label="  ") if "\n" in instruction else (f"  {instruction}", "whole")
+
+
+def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
+    """Yield the status of one recovery, its steps and the suggested next commands."""
+    yield facts(_status_rows(status, now))
+    rows = (
+        (
+            step.title,
+            (_state_label(step.state), STYLE_OF.get(step.state, "")),
+            duration(timedelta(seconds=step.seconds)) if step.seconds is not None else None,
+        )
+        for step in status.steps
+    )
+    yield ["", table(("STEP", "STATE", "DURATION"), rows, right=("DURATION",), unknown="-")]
+    for step in status.steps:
+        if step.state == "open" and step.instruction:
+            location = f" on {step.node}" if step.node else ""
+            yield ["", (f"Waiting for a manual step{location}:", "doubtful"), instruction_part(step.instruction)]
+    if status.last_failure is not None and not status.state.is_over:
+        yield ["", hint_block(status.last_failure.detail, label="failed: ", style="bad")]
+    if status.commands:
+        yield ["", _next_commands(status)]
+    elif status.ended_at is not None:
+        current = hint("To see the current status of the cluster, run:", ShellCommand("etcd-dr recover assess"))
+        yield ["", hint_block(current, label="")]
+
+
+def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, str]]:
+    yield "recovery", status.recovery_id
+    yield "method", status.way
+    yield "state", _state_label(status.state.value)
+    yield "plan", status.plan_digest
+    yield "created by", status.made_by
+    if status.begun_at is not None:
+        yield "started", ago(status.begun_at, now=now)
+    if status.ended_at is not None:
+        yield (
+            "ended",
+            f"{ago(status.ended_at, now=now)} ({moment(status.ended_at)})",
+        )
+    if status.lock is not None:
+        holder = (
+            f"held by {status.lock.by} (state directory {status.lock.place}), acquired "
+            f"{ago(status.lock.since, now=now)}"
+        )
+        yield (
+            "lock",
+            holder
+            if status.lock.recovery_id == status.recovery_id
+            else f"{holder}. The lock belongs to another recovery",
+        )
+    if status.lag:
+        yield "journal", f"{count(status.lag, 'entry', 'entries')} not yet copied to the store"
+
+
+class RunPage:
+    """Prints the progress of a recovery as journal entries are written. This class is thread-safe.
+
+    A step is printed when it finishes. Steps that wait are also announced when they start, because they can take
+    minutes. The output is append-only, so that it works on a dumb terminal. `done` contains the IDs of the steps that
+    were completed before the recovery was resumed.
+    """
+
+    def __init__(self, screen: Screen, plan: Plan, *, done: Iterable[str] = ()) -> None:
+        self._screen = screen
+        self._plan = plan
+        self._done = set(done)  # A step that is repeated on another machine counts only once.
+        self._has_shown = False
+        self._lock = Lock()
+
+    def show(self, entry: JournalEntry) -> None:
+        """Print a journal entry if it is relevant to the user."""
+        with self._lock:
+            if entry.kind in _STEP_WORDS:
+                self._show_step(entry)
+            elif entry.kind is EntryKind.INTENT and isinstance(self._plan.step(entry.step), _WAITS):
+                self._screen.line(f"        {plain(_step_words(self._plan.step(entry.step)))} ...")
+            elif entry.kind is EntryKind.ABORTED and not self._has_shown:
+                return  # The recovery was rejected before it started, and the caller prints the error.
+            elif entry.kind in _RUN_WORDS:
+                self._screen.line(_RUN_WORDS[entry.kind].format(id=entry.recovery_id))
+            self._has_shown = True
+
+    def _show_step(self, entry: JournalEntry) -> None:
+        counter = " " * 7
+        if entry.kind is EntryKind.DONE:
+            self._done.add(entry.step)
+            counter = f"[{len(self._done):>2}/{len(self._plan.steps)}]"
+        elapsed = f" in {duration(timedelta(seconds=entry.seconds))}" if entry.seconds is not None else ""
+        detail = f": {problem_summary(entry.detail)}" if entry.kind is EntryKind.FAILED else ""
+        text = plain(_step_words(self._plan.step(entry.step)))
+        self._screen.line(f"{counter} {text}: {_STEP_WORDS[entry.kind]}{elapsed}{plain(detail)}")

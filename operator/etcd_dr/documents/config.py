@@ -1,0 +1,72 @@
+"""JSON output of the `config` commands."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pydantic import ConfigDict, Field
+
+from etcd_dr.documents.base import JsonDocument, Timestamp
+
+
+class ConfiguredClusterDocument(JsonDocument):
+    """A human-readable summary of one cluster's configuration."""
+
+    cluster: str
+    reached_at: str
+    store: str
+    snapshots: str
+    next_runs: list[Timestamp]
+    kept: str
+    changes: str
+    encryption: str
+    warnings: list[str]
+
+
+class TrustCheckDocument(JsonDocument):
+    """The trusted signers, and any problem with the signing configuration."""
+
+    signers: list[str]
+    missing: str
+    next_step: str
+
+
+class CheckedStoreDocument(JsonDocument):
+    """The result of probing the store that was specified with `--store`."""
+
+    url: str
+    seen: str
+    advice: str
+
+
+class ConfigCheckDocument(JsonDocument):
+    """The output of `etcd-dr config check`."""
+
+    clusters: list[ConfiguredClusterDocument]
+    stores: list[str]
+    warnings: list[str]
+    trust: TrustCheckDocument
+    asked_store: CheckedStoreDocument | None
+
+
+class SettingDocument(JsonDocument):
+    """A configuration setting and the source of its value."""
+
+    key: str
+    value: Any
+    source: str = Field(serialization_alias="from")
+
+
+class SettingListDocument(JsonDocument):
+    """The output of `etcd-dr config show`."""
+
+    # By default, pydantic would replace an infinite value with null.
+    model_config = ConfigDict(ser_json_inf_nan="constants")
+
+    settings: list[SettingDocument]
+
+
+class SystemdUnitDocument(JsonDocument):
+    """The output of `etcd-dr config unit`."""
+
+    unit: str

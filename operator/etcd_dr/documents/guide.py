@@ -1,0 +1,33 @@
+"""JSON output of the `version` and `docs` commands."""
+
+from __future__ import annotations
+
+from etcd_dr.documents.base import JsonDocument
+
+
+class VersionDocument(JsonDocument):
+    """The output of `etcd-dr version`."""
+
+    version: str
+    python: str
+    platform: str
+    libraries: dict[str, str]
+
+
+class ManualEntryDocument(JsonDocument):
+    """An entry in a list of manual pages."""
+
+    name: str
+    title: str
+
+
+class ManualIndexDocument(JsonDocument):
+    """The output of `etcd-dr docs` if there is no query or if several pages match."""
+
+    pages: list[ManualEntryDocument]
+
+
+class ManualPageDocument(ManualEntryDocument):
+    """The output of `etcd-dr docs` if exactly one page matches."""
+
+    text: str

@@ -1,0 +1,222 @@
+"""JSON output of the `objects` commands. `objects show` has no model, because it prints the Kubernetes object."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+from pydantic import ConfigDict
+
+from etcd_dr.documents.base import JsonDocument, Timestamp
+from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored
+from etcd_dr.domain.objects.rules import Word
+from etcd_dr.domain.objects.stored import StoredObject
+
+
+class ObjectCountDocument(JsonDocument):
+    """The number of objects of one kind in one namespace."""
+
+    namespace: str | None
+    kind: str | None
+    group: str | None
+    objects: int
+    etcd_prefix: str
+
+
+class ListedObjectDocument(JsonDocument):
+    """An existing or recently deleted Kubernetes object."""
+
+    namespace: str | None
+    kind: str
+    name: str
+    api_version: str
+    created_at: Timestamp | None
+    revision: int | None
+    encrypted: str | None
+    deleted_at: Timestamp | None
+    went_with: str | None
+    is_going: bool
+    etcd_prefix: str | None
+
+
+class ObjectListDocument(JsonDocument):
+    """The output of `etcd-dr objects list`."""
+
+    source: str
+    taken_at: Timestamp | None
+    revision: int
+    counts: list[ObjectCountDocument]
+    objects: list[ListedObjectDocument]
+
+
+class LoggedDeletionDocument(JsonDocument):
+    """A deletion that was found by searching the change log."""
+
+    namespace: str | None
+    resource: str
+    name: str
+    deleted_at: Timestamp | None
+    deleted_between: tuple[Timestamp, Timestamp] | None
+    revision: int
+    etcd_prefix: str
+
+
+class UnrecordedPeriodDocument(JsonDocument):
+    """A period that the change log does not cover."""
+
+    since: Timestamp
+    until: Timestamp
+
+
+class DeletionListDocument(JsonDocument):
+    """The output of `etcd-dr objects list --deleted --since TIME`."""
+
+    source: str
+    since: Timestamp
+    gaps: list[UnrecordedPeriodDocument]
+    counts: list[ObjectCountDocument]
+    objects: list[LoggedDeletionDocument]
+
+
+class FieldChangeDocument(JsonDocument):
+    """The previous and current values of an object's field."""
+
+    path: str
+    then: Any
+    now: Any
+
+
+class ChangedObjectDocument(JsonDocument):
+    """The differences between a stored object and its live counterpart."""
+
+    namespace: str | None
+    kind: str | None
+    name: str | None
+    state: str
+    changes: list[FieldChangeDocument]
+    problem: str | None
+
+
+class ObjectDiffDocument(JsonDocument):
+    """The output of `etcd-dr objects diff`."""
+
+    # By default, pydantic would replace an infinite field value with null.
+    model_config = ConfigDict(ser_json_inf_nan="constants")
+
+    source: str
+    taken_at: Timestamp | None
+    revision: int
+    objects: list[ChangedObjectDocument]
+
+
+class ObjectVersionDocument(JsonDocument):
+    """A write or deletion in an object's history."""
+
+    revision: int | None
+    at: Timestamp | None
+    is_deletion: bool
+    writes: int | None
+    uid: str | None
+    written_by: str | None
+    source: str | None
+
+
+class ObjectHistoryDocument(JsonDocument):
+    """The output of `etcd-dr objects history`."""
+
+    object: str
+    namespace: str | None
+    versions: list[ObjectVersionDocument]
+
+
+class _ObjectReferenceDocument(JsonDocument):
+    namespace: str | None
+    kind: str | None
+    name: str | None
+    api_version: str | None
+
+
+class PlannedObjectDocument(_ObjectReferenceDocument):
+    """The action that a restore plans to take for one object."""
+
+    action: ObjectAction
+    reason: str | None
+    needs: Word | None
+    dry_run: str | None
+
+    @classmethod
+    def of(cls, planned: Planned, *, dry_run: str | None) -> Self:
+        stored = planned.found
+        return cls(
+            namespace=stored.namespace or None,
+            kind=stored.kind or None,
+            name=stored.name or None,
+            api_version=stored.api_version or None,
+            action=planned.action,
+            reason=planned.reason or None,
+            needs=planned.needs,
+            dry_run=dry_run,
+        )
+
+
+class RestoredObjectDocument(_ObjectReferenceDocument):
+    """The result of restoring one object."""
+
+    outcome: Outcome
+    detail: str | None
+    uid: str | None
+    needs: Word | None
+    way_on: str | None
+
+    @classmethod
+    def of(cls, result: Restored) -> Self:
+        stored = result.planned.found
+        return cls(
+            namespace=stored.namespace or None,
+            kind=stored.kind or None,
+            name=stored.name or None,
+            api_version=stored.api_version or None,
+            outcome=result.outcome,
+            detail=result.detail or None,
+            uid=result.uid or None,
+            needs=result.needs,
+            way_on=result.way_on or None,
+        )
+
+
+class OmittedObjectDocument(_ObjectReferenceDocument):
+    """An object that was not restored, with the reason and a suggested next step."""
+
+    reason: str | None
+    needs: Word | None = None
+    command: str | None = None
+    way_on: str | None = None
+
+    @classmethod
+    def of(
+        cls,
+        stored: StoredObject,
+        *,
+        reason: str | None,
+        needs: Word | None = None,
+        command: str | None = None,
+        next_step: str = "",
+    ) -> Self:
+        return cls(
+            namespace=stored.namespace or None,
+            kind=stored.kind or None,
+            name=stored.name or None,
+            api_version=stored.api_version or None,
+            reason=reason,
+            needs=needs,
+            command=command,
+            way_on=next_step or None,
+        )
+
+
+class ObjectRestoreDocument(JsonDocument):
+    """The output of `etcd-dr objects restore`."""
+
+    source: str
+    plan: list[PlannedObjectDocument]
+    results: list[RestoredObjectDocument]
+    left_out: list[OmittedObjectDocument]

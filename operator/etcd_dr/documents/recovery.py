@@ -1,0 +1,369 @@
+"""JSON output of the `recover` and `restore` commands. `recover plan` prints the `Plan` model instead."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Self
+
+from pydantic import Field
+
+from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
+from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.nodes.owners import Owner, OwnerState
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    MemberAssessment,
+    MemberVerdict,
+    Present,
+    QuorumStatus,
+    Statement,
+)
+from etcd_dr.domain.recovery.candidate import Candidate, LogMoment, NodeEffect, Way
+from etcd_dr.domain.recovery.histories import History, histories
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
+from etcd_dr.domain.recovery.losses import GivenUp, Loss
+from etcd_dr.domain.recovery.report import RecoveryReport
+from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
+
+
+class AssessedMemberDocument(JsonDocument):
+    """The state of one etcd member, with the supporting evidence."""
+
+    name: str
+    node: str
+    id: EtcdId | None
+    is_voter: bool
+    verdict: MemberVerdict
+    evidence: tuple[str, ...]
+    statement: Statement | None
+    contradiction: str
+    cause: Cause
+    revision: int | None
+    raft_term: int | None
+    applied_index: int | None
+    database_bytes: int | None
+    peer_urls: tuple[str, ...]
+    client_urls: tuple[str, ...]
+
+    @classmethod
+    def of(cls, member: MemberAssessment) -> Self:
+        return cls(
+            name=member.name,
+            node=member.node,
+            id=member.id,
+            is_voter=member.is_voter,
+            verdict=member.verdict,
+            evidence=member.evidence,
+            statement=member.statement,
+            contradiction=member.contradiction,
+            cause=member.cause,
+            revision=member.revision,
+            raft_term=member.raft_term,
+            applied_index=member.applied_index,
+            database_bytes=member.database_bytes,
+            peer_urls=member.peer_urls,
+            client_urls=member.client_urls,
+        )
+
+
+class OwningControllerDocument(JsonDocument):
+    """A controller that could interfere with a recovery, and the commands to pause and resume it."""
+
+    name: str
+    title: str
+    harm: str
+    state: OwnerState
+    pause: tuple[str, ...]
+    wake: tuple[str, ...]
+    why_unknown: str
+    say: str
+
+    @classmethod
+    def of(cls, owner: Owner) -> Self:
+        return cls(
+            name=owner.name,
+            title=owner.title,
+            harm=owner.harm,
+            state=owner.state,
+            pause=owner.pause,
+            wake=owner.wake,
+            why_unknown=owner.why_unknown,
+            say=owner.say,
+        )
+
+
+class DataHistoryDocument(JsonDocument):
+    """One of several divergent data histories, and the members that share it."""
+
+    cluster_id: EtcdId | None
+    members: tuple[str, ...]
+    revision: int | None
+    last_written_at: ExactTimestamp | None
+    is_serving: bool
+
+    @classmethod
+    def of(cls, history: History) -> Self:
+        return cls(
+            cluster_id=history.cluster_id,
+            members=history.members,
+            revision=history.revision,
+            last_written_at=history.last_written_at,
+            is_serving=history.is_serving,
+        )
+
+
+class CandidateDocument(JsonDocument):
+    """A recovery method with its prerequisites and expected data loss."""
+
+    way: Way
+    target: str
+    summary: str
+    reasons: tuple[str, ...]
+    obstacle: str
+    is_recommended: bool
+    loss: Loss
+    expected_seconds: float | None
+    effects: tuple[NodeEffect, ...]
+    moment: LogMoment | None = Field(exclude_if=lambda value: value is None)
+    given_up: GivenUp | None = Field(exclude_if=lambda value: value is None)
+    needs_hands: tuple[str, ...]
+    needs: list[str]
+    because: tuple[str, ...]
+    command: str
+
+    @classmethod
+    def of(cls, candidate: Candidate) -> Self:
+        # Scripts match these flags, so `--method` is reported under its alias `--way`.
+        needs = [re.sub(r"^--method ", "--way ", flags) for flags in candidate.needs]
+        return cls(
+            way=candidate.way,
+            target=candidate.target,
+            summary=candidate.summary,
+            reasons=candidate.reasons,
+            obstacle=candidate.obstacle,
+            is_recommended=candidate.is_recommended,
+            loss=candidate.loss,
+            expected_seconds=candidate.expected_seconds,
+            effects=candidate.effects,
+            moment=candidate.moment,
+            given_up=candidate.given_up,
+            needs_hands=candidate.manual_steps,
+            needs=needs,
+            because=candidate.because,
+            command=candidate.command,
+        )
+
+
+class AssessmentDocument(JsonDocument):
+    """The output of `etcd-dr recover assess`."""
+
+    cluster: str
+    assessed_at: ExactTimestamp
+    platform: str
+    cluster_id: EtcdId | None
+    standing: QuorumStatus
+    reason: str
+    would_tell: tuple[str, ...]
+    etcd_version: str | None
+    highest_revision_seen: int | None
+    last_alive_at: ExactTimestamp | None
+    notes: tuple[str, ...]
+    dispute: str
+    members: list[AssessedMemberDocument]
+    urgent: tuple[str, ...]
+    owners: list[OwningControllerDocument]
+    histories: list[DataHistoryDocument]
+    candidates: list[CandidateDocument]
+
+    @classmethod
+    def of(cls, assessment: Assessment, candidates: Sequence[Candidate]) -> Self:
+        return cls(
+            cluster=assessment.cluster,
+            assessed_at=assessment.assessed_at,
+            platform=assessment.platform,
+            cluster_id=assessment.cluster_id,
+            standing=assessment.quorum,
+            reason=assessment.reason,
+            would_tell=assessment.would_tell,
+            etcd_version=assessment.etcd_version,
+            highest_revision_seen=assessment.highest_revision_seen,
+            last_alive_at=assessment.last_alive_at,
+            notes=assessment.notes,
+            dispute=assessment.dispute,
+            members=[AssessedMemberDocument.of(member) for member in assessment.members],
+            urgent=assessment.urgent,
+            owners=[OwningControllerDocument.of(owner) for owner in assessment.owners],
+            histories=[DataHistoryDocument.of(history) for history in histories(assessment)],
+            candidates=[CandidateDocument.of(candidate) for candidate in candidates],
+        )
+
+
+class CurrentQuorumDocument(JsonDocument):
+    """The cluster's current quorum status, which is reported alongside past recoveries."""
+
+    seen_at: ExactTimestamp
+    standing: QuorumStatus
+    reason: str
+    next_step: str
+
+    @classmethod
+    def of(cls, current: Present) -> Self:
+        return cls(seen_at=current.seen_at, standing=current.quorum, reason=current.reason, next_step=current.next_step)
+
+
+class UnencryptedCopyDocument(JsonDocument):
+    """An unencrypted copy of etcd's data that a recovery left on this machine."""
+
+    path: str
+    size_bytes: int
+    recovery_id: str
+
+
+class RecoveryOutcomeDocument(JsonDocument):
+    """The output of `etcd-dr restore` and of `etcd-dr recover run`, `resume` and `abort`."""
+
+    recovery_id: str
+    cluster: str
+    way: Way
+    state: RecoveryState
+    plan_digest: str
+    warnings: tuple[str, ...]
+    journal_lag: int
+    now: CurrentQuorumDocument | None
+    report: RecoveryReport
+    unencrypted_copies: list[UnencryptedCopyDocument]
+
+
+class ReleasedLockDocument(JsonDocument):
+    """The output of `etcd-dr recover abort` if the recovery had not run any steps."""
+
+    recovery_id: str
+    cluster: str
+    state: RecoveryState
+    warnings: list[str]
+
+
+class RecoveryLockDocument(JsonDocument):
+    """The lock that prevents concurrent recoveries of a cluster."""
+
+    recovery_id: str
+    by: str
+    place: str
+    since: ExactTimestamp
+
+    @classmethod
+    def of(cls, lock: RecoveryLock) -> Self:
+        return cls(recovery_id=lock.recovery_id, by=lock.by, place=lock.place, since=lock.since)
+
+
+class JournalEntryDocument(JsonDocument):
+    """An entry in a recovery journal."""
+
+    number: int
+    at: datetime
+    kind: EntryKind
+    step: str
+    by: str
+    detail: str
+
+    @classmethod
+    def of(cls, entry: JournalEntry) -> Self:
+        return cls(number=entry.number, at=entry.at, kind=entry.kind, step=entry.step, by=entry.by, detail=entry.detail)
+
+
+class StepStatusDocument(JsonDocument):
+    """The progress of one recovery step."""
+
+    id: str
+    title: str
+    node: str
+    standing: str
+    seconds: Seconds | None
+    detail: str
+
+    @classmethod
+    def of(cls, step: StepStatus) -> Self:
+        return cls(
+            id=step.id, title=step.title, node=step.node, standing=step.state, seconds=step.seconds, detail=step.detail
+        )
+
+
+class RecoveryStatusDocument(JsonDocument):
+    """The output of `etcd-dr recover status` for a single recovery."""
+
+    recovery_id: str
+    cluster: str
+    way: str
+    state: RecoveryState
+    plan_digest: str
+    made_by: str
+    begun_at: ExactTimestamp | None
+    ended_at: ExactTimestamp | None
+    journal_lag: int
+    lock: RecoveryLockDocument | None
+    last_entry: JournalEntryDocument | None
+    last_failure: JournalEntryDocument | None
+    commands: tuple[str, ...]
+    steps: list[StepStatusDocument]
+
+    @classmethod
+    def of(cls, status: RecoveryStatus) -> Self:
+        return cls(
+            recovery_id=status.recovery_id,
+            cluster=status.cluster,
+            way=status.way,
+            state=status.state,
+            plan_digest=status.plan_digest,
+            made_by=status.made_by,
+            begun_at=status.begun_at,
+            ended_at=status.ended_at,
+            journal_lag=status.lag,
+            lock=RecoveryLockDocument.of(status.lock) if status.lock else None,
+            last_entry=JournalEntryDocument.of(status.last_entry) if status.last_entry else None,
+            last_failure=JournalEntryDocument.of(status.last_failure) if status.last_failure else None,
+            commands=status.commands,
+            steps=[StepStatusDocument.of(step) for step in status.steps],
+        )
+
+
+class RecoveryListDocument(JsonDocument):
+    """The output of `etcd-dr recover status` if no recovery ID is specified."""
+
+    cluster: str
+    now: CurrentQuorumDocument | None
+    recoveries: list[RecoveryStatusDocument]
+
+
+class SchedulingBlockedDocument(JsonDocument):
+    """The output of `etcd-dr recover hold`."""
+
+    cluster: str
+    is_held: bool
+    was_held: bool
+
+
+class SchedulingUnblockedDocument(JsonDocument):
+    """The output of `etcd-dr recover release`."""
+
+    cluster: str
+    is_held: bool
+    started: list[str]
+
+
+class RestorePrerequisiteDocument(JsonDocument):
+    """The result of checking one prerequisite of a restore."""
+
+    name: str
+    result: str
+    detail: str
+    next_step: str
+
+
+class RestoreDryRunDocument(JsonDocument):
+    """The output of `etcd-dr restore --dry-run`."""
+
+    cluster: str
+    result: str
+    checks: list[RestorePrerequisiteDocument]
