@@ -74,16 +74,16 @@ def restore(invocation: Run, options: Restore) -> int:
             retry_command=command,
         )
         if options.yes:
-            plan = _plan_without_prompts(session, prompter.screen, choice, command=command, in_full=options.verbose)
+            plan = _plan_without_prompts(session, prompter.screen, choice, command=command, verbose=options.verbose)
         else:
-            dialog = partial(_agree_on_restore, command=command, in_full=options.verbose)
+            dialog = partial(_agree_on_restore, command=command, verbose=options.verbose)
             _, plan = run_wizard(session, prompter, choice, dialog=dialog)
         execute_plan(invocation, session, plan, ask_for_hands=None if options.yes else prompter.has_done)
     return 0
 
 
 def _agree_on_restore(
-    session: Session, prompter: Questions, choice: Choice, *, command: str, in_full: bool
+    session: Session, prompter: Questions, choice: Choice, *, command: str, verbose: bool
 ) -> tuple[Session, Plan]:
     """Guide the user through planning a restore, and return the session and the confirmed plan.
 
@@ -107,12 +107,12 @@ def _agree_on_restore(
         overview = session.look(choice)
         prompter.stop_if_cancelled()
     plan = session.plan(overview, choice.options, None if method.needs else method)
-    _show_plan(screen, overview, plan, in_full=in_full)
+    _show_plan(screen, overview, plan, verbose=verbose)
     ask_for_confirmation(plan, prompter)
     return session, plan
 
 
-def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, command: str, in_full: bool) -> Plan:
+def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, command: str, verbose: bool) -> Plan:
     """Plan a restore for `--yes`. Decisions that would require a prompt must be specified with flags."""
     overview = _assess(session, screen, choice)
     alternatives = _alternatives(overview)
@@ -131,7 +131,7 @@ def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, c
     _raise_if_restore_is_blocked(overview, choice, command=command)
     _raise_if_members_cannot_be_stopped(overview)
     plan = session.plan(overview, choice.options)
-    _show_plan(screen, overview, plan, in_full=in_full)
+    _show_plan(screen, overview, plan, verbose=verbose)
     return plan
 
 
@@ -219,6 +219,6 @@ def _raise_if_members_cannot_be_stopped(overview: Look) -> None:
         )
 
 
-def _show_plan(screen: Screen, overview: Look, plan: Plan, *, in_full: bool) -> None:
-    page = plan_page(plan, known=said_of_members(overview.assessment), in_full=in_full)
+def _show_plan(screen: Screen, overview: Look, plan: Plan, *, verbose: bool) -> None:
+    page = plan_page(plan, known=said_of_members(overview.assessment), in_full=verbose)
     draw(screen, "", answer_lines(plan), page, "")

@@ -68,7 +68,8 @@ def open_session(
         need_checked_members(target)
     with ExitStack() as stack:
         state_dir_flags = [f"--state-dir {shlex.quote(str(state_dir))}"] if state_dir is not None else []
-        stack.enter_context(_repeating(state_dir_flags, [*said, *(["--without-store"] if without_store else [])]))
+        flags = [*said, "--without-store"] if without_store else said
+        stack.enter_context(_repeating(state_dir_flags, flags))
         context = invocation.context(stack.enter_context(stopped_by_signals()), with_events=False)
         store: ObjectStore | None = None
         if target.store is not None:

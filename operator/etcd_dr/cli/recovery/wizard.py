@@ -113,15 +113,15 @@ def agree_on_plan(session: Session, prompter: Questions, choice: Choice) -> tupl
 def _ask_for_key(session: Session, overview: Look, prompter: Questions, choice: Choice) -> tuple[Session, Look]:
     """Prompt for an age identity file until one decrypts the snapshot or the user skips the prompt."""
 
-    def parse(said: str) -> Path | None:
-        path = Path(said).expanduser()
-        if said and not path.is_file():
+    def parse(response: str) -> Path | None:
+        path = Path(response).expanduser()
+        if response and not path.is_file():
             raise UsageError(
                 "file not found",
-                subject=said,
+                subject=response,
                 next_step="Specify the file that contains the age identity (AGE-SECRET-KEY-...).",
             )
-        return path if said else None
+        return path if response else None
 
     while overview.key_error is not None:
         prompter.screen.line()
