@@ -14,7 +14,7 @@ from etcd_dr.domain.readiness.report import Month, MonthFacts, ReportOrigin, Rep
 from etcd_dr.domain.readiness.report_rules import judge_month
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.errors import Failure
-from etcd_dr.web.rendering import render_report
+from etcd_dr.web.monthly_report import render_report
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.objectives import drilled
 from fakes.observations import healthy, silent, without_quorum

@@ -14,7 +14,7 @@ from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
 from etcd_dr.domain.operator.leader_status import LeaderStatus, VanishedObjects
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.errors import Failure
-from etcd_dr.web.views import cluster_document
+from etcd_dr.web.api import cluster_document
 from etcd_dr.workflows.snapshots.commit import record_proofs
 from fakes.status_board import objects
 from scenarios.operator_world import scrape
@@ -37,7 +37,7 @@ def world(tmp_path: Path) -> ReplicaWorld:
 
 
 def status_of(replica: Replica) -> dict[str, Any]:
-    document = cluster_document(replica.scope.state, now=replica.world.clock.now())
+    document = cluster_document(replica.scope.state, replica.leadership, now=replica.world.clock.now()).to_dict()
     return {key: document[key] for key in ("recoverable", "snapshots", "drills", "schedule", "vanished")}
 
 

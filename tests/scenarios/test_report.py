@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from etcd_dr.documents.monthly_report import MonthlyReportDocument
 from etcd_dr.domain.readiness.objectives import Objectives
-from etcd_dr.domain.readiness.report import Answer, Month, MonthlyReport, ReportOrigin, ReportTerms, report_document
+from etcd_dr.domain.readiness.report import Answer, Month, MonthlyReport, ReportOrigin, ReportTerms
 from etcd_dr.domain.readiness.report_rules import judge_month
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalogue import ClusterMarker
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.web.rendering import render_report
+from etcd_dr.web.monthly_report import render_report
 from etcd_dr.workflows.readiness.report import read_month
 from fakes.catalogue import moment, snapshot
 from fakes.objectives import drilled
@@ -89,7 +90,7 @@ def test_gaps_are_known_from_end_to_end_and_counted_for_what_lies_in_the_month()
     page = render_report(report, ORIGIN, file="report.html")
     assert "25 Oct 02:00 CEST" in page
     assert "25 Oct 06:00 CET" in page
-    assert list(differences(examples()["report file"], report_document(report, ORIGIN))) == []
+    assert list(differences(examples()["report file"], MonthlyReportDocument.of(report, ORIGIN).to_dict())) == []
 
     # An earlier month: no more is read than it needs, and the rights to list and to read are enough.
     world.store.calls.clear()
@@ -137,4 +138,4 @@ def test_what_a_bucket_says_is_text_on_the_page_and_in_the_document() -> None:
 
     assert "<script" not in page
     assert "&lt;script&gt;alert(1)&lt;/script&gt;\\x1b[2J\\u202e" in page
-    assert report_document(report, ORIGIN)["etcd_versions"] == [hostile]
+    assert MonthlyReportDocument.of(report, ORIGIN).to_dict()["etcd_versions"] == [hostile]

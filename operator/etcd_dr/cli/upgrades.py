@@ -1,8 +1,8 @@
-"""`etcd-dr upgrade`: what an upgrade of a live etcd would break, how far one is, and which ways lead back.
+"""The `etcd-dr upgrade` commands, which check, rehearse and monitor an etcd upgrade and list its rollback paths.
 
-- Every command looks at the members, and at the snapshots that may lead back. None changes anything in the cluster.
-- `rehearse` starts the next release on the copy of a member, where it can reach nothing. Where no copy can be had, a stored
-  snapshot is restored into it, and the answer says what that does not prove.
+The commands inspect the members and the rollback snapshots, and never modify the cluster. `rehearse` starts the new
+release on a copy of a member's data, isolated from the network. If no member can be copied, it restores a stored
+snapshot instead and reports the limitations of that test.
 """
 
 from __future__ import annotations
@@ -13,27 +13,31 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from etcd_dr.cli.health import duration_option, finding_block, pasteable
 from etcd_dr.cli.objects.asked import is_data_directory
 from etcd_dr.cli.output import STYLE_OF, Cell, Page, Table, facts, hint_block, hint_cell, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, open_place
+from etcd_dr.cli.snapshots.show import choose, parse_choice, usable_catalogue
 from etcd_dr.cli.snapshots.verify import CHECKED
 from etcd_dr.commands import Meant, UpgradeBack, UpgradeCheck, UpgradeRehearse
+from etcd_dr.config import Target
+from etcd_dr.documents.upgrades import UpgradeCheckDocument, UpgradeRehearsalDocument, UpgradeStatusDocument
 from etcd_dr.domain.cluster import EtcdVersion, id_text
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.findings.evaluation import evaluate
+from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.upgrade_survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey, find_kept
 from etcd_dr.domain.members.cluster_view import ListedMember, refuses_us, status_of
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.releases import ComingEtcd, Minor, coming_etcd, minor_text
+from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.text import count
-from etcd_dr.domain.upgrades.rehearsal import Rehearsal, rehearsal_document
-from etcd_dr.domain.upgrades.report import UpgradeReport, upgrade_document
+from etcd_dr.domain.upgrades.rehearsal import Rehearsal
+from etcd_dr.domain.upgrades.report import UpgradeReport
 from etcd_dr.domain.upgrades.standing import (
     Progress,
     Stage,
@@ -43,11 +47,11 @@ from etcd_dr.domain.upgrades.standing import (
     WayName,
     advise,
     returned_members,
-    standing_document,
     ways_back,
 )
 from etcd_dr.errors import AccessDenied, EtcdDrError, ProofFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import (
     ask_downgrade,
     look_at_cluster,
@@ -55,9 +59,11 @@ from etcd_dr.wiring.members import (
     make_scratch,
     open_directory,
     open_member_files,
+    read_directory,
 )
 from etcd_dr.wiring.toolset import ConfiguredToolset, rehearsal_ports
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.stream import decode_stored
 from etcd_dr.workflows.upgrades.rehearse import (
     RehearsalPorts,
     choose_release,
@@ -67,20 +73,21 @@ from etcd_dr.workflows.upgrades.rehearse import (
     write_file_at_rest,
     write_own_snapshot,
 )
-from etcd_dr.workflows.upgrades.survey import keep_way_back, removed_by_nodes, survey_cluster, survey_file
-
-if TYPE_CHECKING:
-    from etcd_dr.config import Target
-    from etcd_dr.domain.health.findings.rule import ClusterRound
-    from etcd_dr.domain.snapshots.catalogue import Catalogue
-    from etcd_dr.ports.context import Context
+from etcd_dr.workflows.upgrades.survey import (
+    keep_way_back,
+    removed_by_nodes,
+    survey_cluster,
+    survey_file,
+    surveyed_file,
+)
+from etcd_dr.workflows.watched.unwrap import unwrap_file
 
 NOT_WELL = 1
-"""The exit status of `status` where an upgrade should go no further, and of `back` where no way is open."""
+"""The exit status if `upgrade status` advises against continuing, or if `upgrade back` finds no rollback path."""
 _LOOK_SECONDS = 5.0
 _NODE_SECONDS = 20.0
 _ROOM_BYTES = 1 << 30
-"""For the log, and for what etcd writes to the copy."""
+"""Extra disk space for the write-ahead log and for the data that etcd writes during a rehearsal."""
 _WHEN_SOUND = hint(
     "Upgrade one member, then check the status before you upgrade the next member:",
     ShellCommand("etcd-dr upgrade status"),
@@ -94,7 +101,11 @@ _NAMES = {
 
 @dataclass(frozen=True, slots=True)
 class ClusterLook:
-    """`place` None: no store is configured, or it cannot be asked; `store_problem` says why then."""
+    """The observed state of a cluster and its store, as needed by the upgrade commands.
+
+    `access` is None if no store is configured or the store is unavailable. In the second case, `store_problem` contains
+    the error message.
+    """
 
     target: Target
     context: Context
@@ -112,59 +123,60 @@ class ClusterLook:
         return ConfiguredToolset(self.target, self.context, self.place.archive if self.place is not None else None)
 
     def kept(self, minor: Minor | None) -> KeptSnapshot | None:
-        """Return the newest snapshot that leads back to a minor, None: to the one that is kept last."""
+        """Return the newest rollback snapshot for a minor version, or for any version if `minor` is None."""
         return find_kept(self.catalogue, minor=minor) if self.catalogue is not None else None
 
 
-def look_at(run: Run, opened: ExitStack, context: Context) -> ClusterLook:
-    """Return what is seen; the store stays open as long as `opened`. One that cannot be asked hides nothing else.
+def look_at(invocation: Run, stack: ExitStack, context: Context) -> ClusterLook:
+    """Query the members and read the snapshot catalog. The store stays open until `stack` exits.
 
-    Raises ConfigError, and UsageError where it is not clear which cluster is meant.
+    A store error is recorded in the result. Raises ConfigError if the configuration is invalid, and UsageError if the
+    cluster name is ambiguous.
     """
-    target = run.target()
-    place: Place | None = None
+    target = invocation.target()
+    access: Place | None = None
     catalogue: Catalogue | None = None
     problem = ""
     if target.store is not None and target.watch is None:
         try:
-            place = opened.enter_context(open_place(run, context, by_members=True))
-            catalogue = read_catalogue(place.archive)
-            target = place.target
+            access = stack.enter_context(open_place(invocation, context, by_members=True))
+            catalogue = read_catalogue(access.archive)
+            target = access.target
         except EtcdDrError as error:
             if error.code == "usage":
                 raise
-            place = None
+            access = None
             problem = error.message
-    return ClusterLook(target, context, look_at_cluster(target, context), place, catalogue, problem)
+    return ClusterLook(target, context, look_at_cluster(target, context), access, catalogue, problem)
 
 
-def check(run: Run, options: UpgradeCheck) -> int:
-    platform = platform_named(run.target(asks_members=options.from_ is None).runs_on)
-    coming = coming_etcd(options.to, platform=platform)
+def check(invocation: Run, options: UpgradeCheck) -> int:
+    platform = platform_named(invocation.target(asks_members=options.from_ is None).runs_on)
+    target_release = coming_etcd(options.to, platform=platform)
     if options.from_ is not None and options.keep:
         raise UsageError(
             "taking a rollback snapshot requires a running cluster",
             subject="--keep",
             next_step="Remove --from or --keep.",
         )
-    deadline = _seconds("20s" if options.timeout is None else options.timeout, most=3600, such_as="2m")
-    with stopped_by_signals() as switch, ExitStack() as opened:
-        context = run.context(switch, with_events=False, is_awaited=not options.keep)
-        begun = context.clock.monotonic()
+    timeout = _seconds("20s" if options.timeout is None else options.timeout, most=3600, such_as="2m")
+    with stopped_by_signals() as cancellation, ExitStack() as stack:
+        context = invocation.context(cancellation, with_events=False, is_awaited=not options.keep)
+        started_at = context.clock.monotonic()
         if options.from_ is not None:
             survey = survey_file(
-                coming, _named(run, options.from_, opened, context), asked=options.to, commands=platform
+                target_release, _named(invocation, options.from_, stack, context), asked=options.to, commands=platform
             )
-            report = _judged(run.target_for_files().name or options.from_, survey)
+            report = _judged(invocation.target_for_files().name or options.from_, survey)
         else:
-            look = look_at(run, opened, context)
-            place = _place_to_keep(look) if options.keep else None
-            report = _judged(look.name, _survey(look, coming, asked=options.to, deadline=deadline))
-            if place is not None:
-                report = _kept(look, report)
-        seconds = context.clock.monotonic() - begun
-    report = replace(report, findings=pasteable(run, report.findings), seconds=seconds)
-    run.answer(upgrade_document(report), lambda: upgrade_page(run, report))
+            inspection = look_at(invocation, stack, context)
+            access = _place_to_keep(inspection) if options.keep else None
+            report = _judged(inspection.name, _survey(inspection, target_release, asked=options.to, deadline=timeout))
+            if access is not None:
+                report = _kept(inspection, report)
+        seconds = context.clock.monotonic() - started_at
+    report = replace(report, findings=pasteable(invocation, report.findings), seconds=seconds)
+    invocation.answer(UpgradeCheckDocument.of(report), lambda: upgrade_page(invocation, report))
     return report.exit_status
 
 
@@ -186,25 +198,28 @@ def _judged(cluster: str, survey: UpgradeSurvey) -> UpgradeReport:
     return UpgradeReport(cluster, survey, evaluate(survey))
 
 
-def _survey(look: ClusterLook, coming: ComingEtcd, *, asked: str, deadline: float) -> UpgradeSurvey:
+def _survey(inspection: ClusterLook, target_release: ComingEtcd, *, asked: str, deadline: float) -> UpgradeSurvey:
     return survey_cluster(
-        coming,
-        look.cluster,
-        look_at_nodes(look.target, look.context, look.cluster, deadline=deadline),
+        target_release,
+        inspection.cluster,
+        look_at_nodes(inspection.target, inspection.context, inspection.cluster, deadline=deadline),
         asked=asked,
-        ports=look.ports,
-        find_kept=look.kept if look.place is not None else None,
-        unasked={"the store": look.store_problem} if look.store_problem else {},
+        ports=inspection.ports,
+        find_kept=inspection.kept if inspection.place is not None else None,
+        unasked={"the store": inspection.store_problem} if inspection.store_problem else {},
     )
 
 
-def _place_to_keep(look: ClusterLook) -> Place:
-    """Return where the way back is kept. Raises UsageError before anything is read from members."""
-    if look.place is not None:
-        return look.place
-    if look.store_problem:
+def _place_to_keep(inspection: ClusterLook) -> Place:
+    """Return access to the store for the rollback snapshot, or raise UsageError if no store is available.
+
+    Call this function before the slow inspection of the members' files, so that the command fails early.
+    """
+    if inspection.place is not None:
+        return inspection.place
+    if inspection.store_problem:
         raise UsageError(
-            f"cannot take a rollback snapshot because the store is unavailable: {look.store_problem}",
+            f"cannot take a rollback snapshot because the store is unavailable: {inspection.store_problem}",
             subject="--keep",
             next_step=hint("Check the store:", ShellCommand("etcd-dr snapshot list")),
         )
@@ -215,55 +230,55 @@ def _place_to_keep(look: ClusterLook) -> Place:
     )
 
 
-def _kept(look: ClusterLook, report: UpgradeReport) -> UpgradeReport:
-    """Return the report with a snapshot that was taken for the way back. Nothing is taken while something would break
-    the upgrade: its cure comes first, and what is taken before is of the time before it."""
-    first = [finding.code for finding in report.findings if finding.severity is Severity.CRITICAL]
-    if first:
+def _kept(inspection: ClusterLook, report: UpgradeReport) -> UpgradeReport:
+    """Take a rollback snapshot, and return an updated report that includes it.
+
+    Raises UsageError if the report has critical findings. They must be fixed first, or the snapshot would preserve the
+    problems.
+    """
+    critical_codes = [finding.code for finding in report.findings if finding.severity is Severity.CRITICAL]
+    if critical_codes:
         raise UsageError(
-            f"no rollback snapshot was taken; fix these critical findings first: {', '.join(dict.fromkeys(first))}",
+            "no rollback snapshot was taken; fix these critical findings first: "
+            f"{', '.join(dict.fromkeys(critical_codes))}",
             subject="--keep",
             next_step=hint(
                 "Show the findings and how to fix them:",
                 ShellCommand(f"etcd-dr upgrade check --to {report.survey.asked}"),
             ),
         )
-    kept = keep_way_back(
-        report.survey, ports=look.ports, taken_by=whoami(), platform=look.target.platform, labels=look.target.labels
+    rollback_snapshot = keep_way_back(
+        report.survey,
+        ports=inspection.ports,
+        taken_by=whoami(),
+        platform=inspection.target.platform,
+        labels=inspection.target.labels,
     )
-    return _judged(report.cluster, replace(report.survey, kept=kept))
+    return _judged(report.cluster, replace(report.survey, kept=rollback_snapshot))
 
 
-def _named(run: Run, said: str, opened: ExitStack, context: Context) -> SurveyedMember:
-    """Return what a snapshot, a file or a data directory tells. Raises as what opens each."""
-    from etcd_dr.wiring.members import read_directory
-    from etcd_dr.workflows.upgrades.survey import surveyed_file
+def _named(invocation: Run, source: str, stack: ExitStack, context: Context) -> SurveyedMember:
+    """Inspect the data directory, snapshot file or stored snapshot that `--from` specifies."""
+    if is_data_directory(source):
+        return read_directory(Path(source), context, wal=invocation.environment.get("ETCD_WAL_DIR"))
 
-    if is_data_directory(said):
-        return read_directory(Path(said), context, wal=run.environment.get("ETCD_WAL_DIR"))
-    from etcd_dr.config import Target
+    if os.sep in source or "." in source or Path(source).is_file():  # Snapshot IDs never contain a dot.
+        toolset = ConfiguredToolset(Target(encryption=invocation.encryption()), context).with_identities()
+        plain_file = stack.enter_context(unwrap_file(Path(source), name=source, ports=toolset))
+        return surveyed_file(plain_file.path, name=source)
 
-    if os.sep in said or "." in said or Path(said).is_file():  # no id has a dot
-        from etcd_dr.workflows.watched.unwrap import unwrap_file
-
-        tools = ConfiguredToolset(Target(encryption=run.encryption()), context).with_identities()
-        plain_file = opened.enter_context(unwrap_file(Path(said), name=said, ports=tools))
-        return surveyed_file(plain_file.path, name=said)
-    from etcd_dr.cli.snapshots.show import choose, parse_choice, usable_catalogue
-    from etcd_dr.workflows.snapshots.stream import decode_stored
-
-    place = opened.enter_context(open_place(run, context))
-    snapshot = choose(run, usable_catalogue(place, None), parse_choice(Meant(snapshot=said)))
-    tools = place.ports
-    scratch = opened.enter_context(tools.scratch.create(expected_bytes=snapshot.summary.database_bytes))
-    decoded = decode_stored(place.archive, snapshot.manifest, scratch.append, decoder=tools.decoder)
+    access = stack.enter_context(open_place(invocation, context))
+    snapshot = choose(invocation, usable_catalogue(access, None), parse_choice(Meant(snapshot=source)))
+    toolset = access.ports
+    scratch = stack.enter_context(toolset.scratch.create(expected_bytes=snapshot.summary.database_bytes))
+    decoded = decode_stored(access.archive, snapshot.manifest, scratch.append, decoder=toolset.decoder)
     if (problem := decoded.problem(snapshot.manifest)) is not None:
         raise problem
     return surveyed_file(scratch.path, name=str(snapshot.id), source=snapshot.manifest.source)
 
 
-def upgrade_page(run: Run, report: UpgradeReport) -> Page:
-    """Yield the whole report: the verdict, what was seen of each member, what to do in its order, and what was not looked at."""
+def upgrade_page(invocation: Run, report: UpgradeReport) -> Page:
+    """Yield the text form of an upgrade check: the verdict, the members, the findings and the unchecked items."""
     yield report.summary, STYLE_OF[report.severity]
     headings = ("MEMBER", "ETCD", "DATABASE", "RAFT SNAPSHOT", "LOG", "SETTINGS")
     yield ["", table(headings, map(_row, report.survey.members))]
@@ -273,126 +288,138 @@ def upgrade_page(run: Run, report: UpgradeReport) -> Page:
         yield ["", finding_block(finding)]
     if report.unseen:
         yield ["", *(f"not checked: {line}" for line in _unseen_lines(report))]
-    if (kept := report.survey.kept) is not None:
-        yield ["", f"rollback snapshot: {kept.id} (etcd {kept.version})"]
+    if (rollback_snapshot := report.survey.kept) is not None:
+        yield ["", f"rollback snapshot: {rollback_snapshot.id} (etcd {rollback_snapshot.version})"]
         if report.severity.rank <= Severity.INFO.rank:
-            yield hint_block(run.paste.completed(_WHEN_SOUND))
+            yield hint_block(invocation.paste.completed(_WHEN_SOUND))
 
 
 def _row(member: SurveyedMember) -> tuple[Cell, ...]:
-    seen = member.places
-    words = (
-        ("not checked", "doubtful") if seen[place] else "checked" for place in (DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS)
+    skip_reasons = member.places
+    cells = (
+        ("not checked", "doubtful") if skip_reasons[subject] else "checked"
+        for subject in (DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS)
     )
-    return member.label, str(member.running or "-"), *words
+    return member.label, str(member.running or "-"), *cells
 
 
 def _unseen_lines(report: UpgradeReport) -> list[str]:
-    """Return one line for each reason, with the members and places that it holds for."""
-    lines: dict[tuple[str, str], list[str]] = {}
-    for member, place, why in report.unseen:
-        lines.setdefault((place, why), []).append(member)
+    """Format the unchecked items, merging items that share a reason and a set of members into one line."""
+    by_subject: dict[tuple[str, str], list[str]] = {}
+    for member, subject, reason in report.unseen:
+        by_subject.setdefault((subject, reason), []).append(member)
     by_members: dict[tuple[str, str], list[str]] = {}
-    for (place, why), members in lines.items():
-        by_members.setdefault((", ".join(filter(None, members)), why), []).append(place)
+    for (subject, reason), members in by_subject.items():
+        by_members.setdefault((", ".join(filter(None, members)), reason), []).append(subject)
     return [
-        f"{', '.join(places)}{f' of {members}' if members else ''}: {why}"
-        for (members, why), places in by_members.items()
+        f"{', '.join(subjects)}{f' of {members}' if members else ''}: {reason}"
+        for (members, reason), subjects in by_members.items()
     ]
 
 
-def rehearse(run: Run, options: UpgradeRehearse) -> int:
-    target = run.target(asks_members=options.from_ is None)
-    coming = coming_etcd(options.to, platform=platform_named(target.runs_on))
-    seconds = _seconds("5m" if options.timeout is None else options.timeout, such_as="10m")
-    with stopped_by_signals() as switch, ExitStack() as opened:
-        context = run.context(switch, with_events=False)
-        ports = rehearsal_ports(target, context, environ=run.environment)
-        choose_release(coming, ports.programs)  # before anything is copied
+def rehearse(invocation: Run, options: UpgradeRehearse) -> int:
+    target = invocation.target(asks_members=options.from_ is None)
+    target_release = coming_etcd(options.to, platform=platform_named(target.runs_on))
+    timeout = _seconds("5m" if options.timeout is None else options.timeout, such_as="10m")
+    with stopped_by_signals() as cancellation, ExitStack() as stack:
+        context = invocation.context(cancellation, with_events=False)
+        ports = rehearsal_ports(target, context, environ=invocation.environment)
+        choose_release(target_release, ports.programs)  # Fail before copying data if the release is unavailable.
         if options.from_ is not None:
-            rehearsal = _of_directory(run, Path(options.from_), coming, ports, deadline=seconds)
+            rehearsal = _of_directory(invocation, Path(options.from_), target_release, ports, deadline=timeout)
         else:
-            look = look_at(run, opened, context)
-            nodes = look_at_nodes(look.target, context, look.cluster, deadline=_NODE_SECONDS)
-            chosen = _choose(look, nodes, options.member)
-            rehearsal = (
-                _of_member(look, chosen, nodes[chosen.member.id], coming, ports, deadline=seconds)
-                if chosen is not None
-                else _of_snapshot(look, nodes, coming, ports)
-            )
-    run.answer(rehearsal_document(rehearsal), lambda: _rehearsal_page(run, rehearsal, to=options.to))
+            inspection = look_at(invocation, stack, context)
+            nodes = look_at_nodes(inspection.target, context, inspection.cluster, deadline=_NODE_SECONDS)
+            chosen = _choose(inspection, nodes, options.member)
+            if chosen is not None:
+                rehearsal = _of_member(
+                    inspection, chosen, nodes[chosen.member.id], target_release, ports, deadline=timeout
+                )
+            else:
+                rehearsal = _of_snapshot(inspection, nodes, target_release, ports)
+    invocation.answer(
+        UpgradeRehearsalDocument.of(rehearsal), lambda: _rehearsal_page(invocation, rehearsal, to=options.to)
+    )
     return 0 if rehearsal.passed else ProofFailed.exit_status
 
 
-def _choose(look: ClusterLook, nodes: Mapping[int, SurveyedMember], name: str | None) -> ListedMember | None:
-    """Return the member to copy: the one that is named, else one whose node is reached and that does not lead; None:
-    there is none.
+def _choose(inspection: ClusterLook, nodes: Mapping[int, SurveyedMember], name: str | None) -> ListedMember | None:
+    """Return the member to copy for a rehearsal, or None if no member's files are readable.
+
+    A follower is preferred over the leader. Raises UsageError if `name` specifies a member that cannot be copied.
     """
-    rows = sorted((row for row in look.cluster.view.listed if row.seen is not None), key=lambda row: row.label)
-    named = [row for row in rows if name in (row.label, id_text(row.member.id))]
-    if name is not None and not named:
-        known = ", ".join(row.label for row in rows) or "none"
+    rows = sorted((row for row in inspection.cluster.view.listed if row.seen is not None), key=lambda row: row.label)
+    matching = [row for row in rows if name in (row.label, id_text(row.member.id))]
+    if name is not None and not matching:
+        responding = ", ".join(row.label for row in rows) or "none"
         raise UsageError(
-            f"the member was not found or is not responding (responding members: {known})",
+            f"the member was not found or is not responding (responding members: {responding})",
             subject=f"--member {name[:60]}",
             next_step=hint(
                 "Specify a responding member, or omit --member. To find out why a member is not responding, run:",
                 ShellCommand("etcd-dr health"),
             ),
         )
-    reached = [row for row in named or rows if row.member.id in nodes and _can_be_copied(nodes[row.member.id])]
-    if name is not None and not reached:
+    readable = [row for row in matching or rows if row.member.id in nodes and _can_be_copied(nodes[row.member.id])]
+    if name is not None and not readable:
         raise UsageError(
             "cannot read the member's files from its node",
             subject=name,
             next_step=hint("Omit --member, or diagnose the node:", ShellCommand("etcd-dr doctor")),
         )
-    return min(reached, key=lambda row: row.status is not None and row.status.is_leader, default=None)
+    return min(readable, key=lambda row: row.status is not None and row.status.is_leader, default=None)
 
 
 def _can_be_copied(node: SurveyedMember) -> bool:
-    """Whether its log and raft snapshot were read: a role of Talos may list them and not read them."""
+    """Return whether the member's write-ahead log and raft snapshot were readable.
+
+    Some Talos roles can list these files but cannot read them.
+    """
     return node.records is not None and not {RAFT_SNAPSHOT, LOG} & node.records.unread.keys()
 
 
 def _of_member(
-    look: ClusterLook,
+    inspection: ClusterLook,
     row: ListedMember,
     node: SurveyedMember,
-    coming: ComingEtcd,
+    target_release: ComingEtcd,
     ports: RehearsalPorts,
     *,
     deadline: float,
 ) -> Rehearsal:
-    assert row.seen is not None  # noqa: S101 - it was chosen for that
+    assert row.seen is not None  # noqa: S101 - Only responding members are chosen.
     status = status_of(row.seen)
     write_database = write_own_snapshot(
-        row.seen.endpoint, member_id=row.member.id, size_bytes=status.db_size_bytes, ports=look.ports
+        row.seen.endpoint, member_id=row.member.id, size_bytes=status.db_size_bytes, ports=inspection.ports
     )
-    with open_member_files(look.target, look.context, node.node) as open_files:
+    with open_member_files(inspection.target, inspection.context, node.node) as open_files:
         return rehearse_copy(
-            coming,
-            lambda into: copy_member(open_files, write_database, into=into),
+            target_release,
+            lambda destination: copy_member(open_files, write_database, into=destination),
             settings=node.settings or WrittenSettings(),
             running=EtcdVersion.parse(status.version),
             expected_bytes=2 * status.db_size_bytes + _ROOM_BYTES,
-            cluster=look.name,
+            cluster=inspection.name,
             source=f"member {row.label}",
             ports=ports,
             deadline=deadline,
         )
 
 
-def _of_directory(run: Run, path: Path, coming: ComingEtcd, ports: RehearsalPorts, *, deadline: float) -> Rehearsal:
-    open_files, database = open_directory(path, ports.context, wal=run.environment.get("ETCD_WAL_DIR"))
-    write_database = write_file_at_rest(database, scratch=make_scratch(run.target_for_files()), context=ports.context)
+def _of_directory(
+    invocation: Run, path: Path, target_release: ComingEtcd, ports: RehearsalPorts, *, deadline: float
+) -> Rehearsal:
+    open_files, database = open_directory(path, ports.context, wal=invocation.environment.get("ETCD_WAL_DIR"))
+    write_database = write_file_at_rest(
+        database, scratch=make_scratch(invocation.target_for_files()), context=ports.context
+    )
     return rehearse_copy(
-        coming,
-        lambda into: copy_member(open_files, write_database, into=into),
+        target_release,
+        lambda destination: copy_member(open_files, write_database, into=destination),
         settings=WrittenSettings(),
         running=None,
         expected_bytes=2 * database.stat().st_size + _ROOM_BYTES,
-        cluster=run.target_for_files().shown_name,
+        cluster=invocation.target_for_files().shown_name,
         source=str(path),
         ports=ports,
         deadline=deadline,
@@ -400,11 +427,11 @@ def _of_directory(run: Run, path: Path, coming: ComingEtcd, ports: RehearsalPort
 
 
 def _of_snapshot(
-    look: ClusterLook, nodes: Mapping[int, SurveyedMember], coming: ComingEtcd, ports: RehearsalPorts
+    inspection: ClusterLook, nodes: Mapping[int, SurveyedMember], target_release: ComingEtcd, ports: RehearsalPorts
 ) -> Rehearsal:
-    """Return what the newest proven snapshot shows. Raises UsageError where there is none."""
-    snapshot = look.catalogue.newest_proven if look.catalogue is not None else None
-    if snapshot is None or look.place is None:
+    """Rehearse the upgrade on the newest verified snapshot. Raises UsageError if no such snapshot exists."""
+    snapshot = inspection.catalogue.newest_proven if inspection.catalogue is not None else None
+    if snapshot is None or inspection.place is None:
         message = "cannot rehearse the upgrade: node access is not configured, and no verified snapshot is available"
         next_step = (
             "Configure the nodes (control_plane or talos), or copy the data directory of a stopped member to this "
@@ -416,50 +443,55 @@ def _of_snapshot(
             )
             next_step = hint(
                 "Find out why the members' files cannot be read:",
-                ShellCommand(f"etcd-dr upgrade check --to {coming}"),
+                ShellCommand(f"etcd-dr upgrade check --to {target_release}"),
                 "Alternatively, take a snapshot:",
                 ShellCommand("etcd-dr snapshot save"),
             )
         raise UsageError(message, subject="upgrade rehearse", next_step=next_step)
     return rehearse_snapshot(
-        coming, snapshot, look.place.layout, tools=look.ports, settings=look.target.drill, programs=ports.programs
+        target_release,
+        snapshot,
+        inspection.place.layout,
+        tools=inspection.ports,
+        settings=inspection.target.drill,
+        programs=ports.programs,
     )
 
 
-def _rehearsal_page(run: Run, rehearsal: Rehearsal, *, to: str) -> Page:
+def _rehearsal_page(invocation: Run, rehearsal: Rehearsal, *, to: str) -> Page:
     yield rehearsal.summary, {True: "good", False: "bad", None: "doubtful"}[rehearsal.passed]
-    rows = ((each.name, CHECKED[each.passed], f"{each.seconds:.1f}", each.detail) for each in rehearsal.steps)
+    rows = ((step.name, CHECKED[step.passed], f"{step.seconds:.1f}", step.detail) for step in rehearsal.steps)
     yield ["", table(("STEP", "RESULT", "SECONDS", "DETAIL"), rows)]
-    yield from (hint_block(run.paste.completed(each), label="warning: ") for each in rehearsal.warnings)
+    yield from (hint_block(invocation.paste.completed(warning), label="warning: ") for warning in rehearsal.warnings)
     if rehearsal.replaced:
         yield f"these settings were replaced or omitted for the rehearsal: {', '.join(rehearsal.replaced)}"
     if rehearsal.passed is False:
-        after = hint(
+        next_step = hint(
             "Do not upgrade yet. To find the cause and the fix, run:", ShellCommand(f"etcd-dr upgrade check --to {to}")
         )
-        yield hint_block(run.paste.completed(after))
-    yield hint_block(run.paste.completed(rehearsal.proves_not), label="limitations: ")
+        yield hint_block(invocation.paste.completed(next_step))
+    yield hint_block(invocation.paste.completed(rehearsal.proves_not), label="limitations: ")
 
 
-def status(run: Run) -> int:
-    with stopped_by_signals() as switch, ExitStack() as opened:
-        look = look_at(run, opened, run.context(switch, with_events=False))
-        report = _standing(look, target=None)
-    _answer(run, look, report)
-    is_unwell = report.progress.silent or report.returned or report.progress.stage is Stage.UNKNOWN
-    return NOT_WELL if is_unwell else 0
+def status(invocation: Run) -> int:
+    with stopped_by_signals() as cancellation, ExitStack() as stack:
+        inspection = look_at(invocation, stack, invocation.context(cancellation, with_events=False))
+        report = _standing(inspection, target=None)
+    _answer(invocation, inspection, report)
+    has_problem = report.progress.silent or report.returned or report.progress.stage is Stage.UNKNOWN
+    return NOT_WELL if has_problem else 0
 
 
-def back(run: Run, options: UpgradeBack) -> int:
-    target = (
-        coming_etcd(options.to, platform=platform_named(run.target().runs_on)).minor if options.to is not None else None
-    )
-    with stopped_by_signals() as switch, ExitStack() as opened:
-        look = look_at(run, opened, run.context(switch, with_events=False))
-        report = _standing(look, target=target)
+def back(invocation: Run, options: UpgradeBack) -> int:
+    target = None
+    if options.to is not None:
+        target = coming_etcd(options.to, platform=platform_named(invocation.target().runs_on)).minor
+    with stopped_by_signals() as cancellation, ExitStack() as stack:
+        inspection = look_at(invocation, stack, invocation.context(cancellation, with_events=False))
+        report = _standing(inspection, target=target)
         newest = report.progress.new
         if report.target is None:
-            raise _release_before_unknown(look, report)
+            raise _release_before_unknown(inspection, report)
         if newest is not None and report.target > newest:
             raise UsageError(
                 f"the rollback target is newer than the running version (etcd {minor_text(newest)})",
@@ -469,153 +501,188 @@ def back(run: Run, options: UpgradeBack) -> int:
                     ShellCommand(f"etcd-dr upgrade check --to {minor_text(report.target)}"),
                 ),
             )
-        report = replace(report, ways=_ways(look, report, report.target))
-    _answer(run, look, report)
-    return 0 if any(way.is_open for way in report.ways) else NOT_WELL
+        report = replace(report, ways=_ways(inspection, report, report.target))
+    _answer(invocation, inspection, report)
+    return 0 if any(path.is_open for path in report.ways) else NOT_WELL
 
 
-def _release_before_unknown(look: ClusterLook, report: StandingReport) -> UsageError:
-    """Return the error that asks for the release to go back to, with the one that is likely."""
+def _release_before_unknown(inspection: ClusterLook, report: StandingReport) -> UsageError:
+    """Return an error that suggests likely values for `--to` when the previous etcd version is unknown."""
     newest = report.progress.new
-    silent = report.progress.silent
-    said = f"cannot determine the previous etcd version ({report.advice.said})"
-    if look.store_problem:
-        said += f"; cannot read the store: {look.store_problem}"
+    unreachable = report.progress.silent
+    message = f"cannot determine the previous etcd version ({report.advice.said})"
+    if inspection.store_problem:
+        message += f"; cannot read the store: {inspection.store_problem}"
     if newest is None:
         return UsageError(
-            said,
+            message,
             next_step=hint(
                 "Specify the version to roll back to, for example:", ShellCommand("etcd-dr upgrade back --to 3.5")
             ),
         )
-    before = f"etcd-dr upgrade back --to {minor_text((newest[0], newest[1] - 1))}"
-    if not silent:
+    rollback_command = f"etcd-dr upgrade back --to {minor_text((newest[0], newest[1] - 1))}"
+    if not unreachable:
         return UsageError(
-            said, next_step=hint("Specify the version to roll back to, for example:", ShellCommand(before))
+            message, next_step=hint("Specify the version to roll back to, for example:", ShellCommand(rollback_command))
         )
     return UsageError(
-        said,
+        message,
         next_step=hint(
-            f"If you started an upgrade from {minor_text(newest)} on {', '.join(silent)}, run:",
+            f"If you started an upgrade from {minor_text(newest)} on {', '.join(unreachable)}, run:",
             ShellCommand(f"etcd-dr upgrade back --to {minor_text(newest)}"),
             f"If all members were just upgraded to {minor_text(newest)}, run:",
-            ShellCommand(before),
+            ShellCommand(rollback_command),
         ),
     )
 
 
-def _answer(run: Run, look: ClusterLook, report: StandingReport) -> None:
-    completed = run.paste.completed
-    ways = (replace(way, why=completed(way.why), steps=tuple(map(completed, way.steps))) for way in report.ways)
-    advice = report.advice._replace(next_step=completed(report.advice.next_step))
-    report = replace(report, ways=tuple(ways), advice=advice)
-    run.answer(standing_document(report), lambda: _standing_page(run, look, report))
+def _answer(invocation: Run, inspection: ClusterLook, report: StandingReport) -> None:
+    complete_hint = invocation.paste.completed
+    paths = (
+        replace(path, why=complete_hint(path.why), steps=tuple(map(complete_hint, path.steps))) for path in report.ways
+    )
+    advice = report.advice._replace(next_step=complete_hint(report.advice.next_step))
+    report = replace(report, ways=tuple(paths), advice=advice)
+    invocation.answer(UpgradeStatusDocument.of(report), lambda: _standing_page(invocation, inspection, report))
 
 
-def _standing(look: ClusterLook, *, target: Minor | None) -> StandingReport:
-    """Raises AccessDenied where members run and refuse us: who takes them for dead would stop a cluster that serves."""
-    refusing = [each.endpoint for each in look.cluster.view.silent if refuses_us(each)]
-    if refusing and not look.cluster.view.answering:
+def _standing(inspection: ClusterLook, *, target: Minor | None) -> StandingReport:
+    """Determine the progress of an upgrade and the version that a rollback would return to.
+
+    Raises AccessDenied if the running members all deny access. Reporting them as down could lead the user to stop a
+    working cluster.
+    """
+    denied_endpoints = [
+        observation.endpoint for observation in inspection.cluster.view.silent if refuses_us(observation)
+    ]
+    if denied_endpoints and not inspection.cluster.view.answering:
         raise AccessDenied(
-            f"cannot determine the etcd versions because access was denied by {count(len(refusing), 'running member')}",
-            subject=look.name,
+            "cannot determine the etcd versions because access was denied by "
+            f"{count(len(denied_endpoints), 'running member')}",
+            subject=inspection.name,
             next_step=hint(
                 "Do not stop any member. Retry with valid credentials and certificates. To find out why access is "
                 "denied, run:",
                 ShellCommand("etcd-dr health"),
             ),
         )
-    kept = look.kept(target)
-    nodes = look_at_nodes(look.target, look.context, look.cluster, reads_logs=False, deadline=_LOOK_SECONDS)
-    returned = returned_members(
-        look.cluster, _of_these_members(look, kept), removed_ids=removed_by_nodes(look.cluster, nodes)
+    rollback_snapshot = inspection.kept(target)
+    nodes = look_at_nodes(
+        inspection.target, inspection.context, inspection.cluster, reads_logs=False, deadline=_LOOK_SECONDS
     )
-    gone = {member.id for members in returned.values() for member in members}
-    progress = Progress.of(look.cluster, kept=kept, without=gone)
-    meant = target or progress.old or _left_by_the_first(progress, kept)
-    if kept is not None and meant is not None and kept.version.minor_line != meant:
-        kept = look.kept(meant)
-    return StandingReport(look.name, progress, advise(progress, returned), returned, meant, kept)
+    reappeared = returned_members(
+        inspection.cluster,
+        _of_these_members(inspection, rollback_snapshot),
+        removed_ids=removed_by_nodes(inspection.cluster, nodes),
+    )
+    reappeared_ids = {member.id for members in reappeared.values() for member in members}
+    progress = Progress.of(inspection.cluster, kept=rollback_snapshot, without=reappeared_ids)
+    rollback_target = target or progress.old or _left_by_the_first(progress, rollback_snapshot)
+    if (
+        rollback_snapshot is not None
+        and rollback_target is not None
+        and rollback_snapshot.version.minor_line != rollback_target
+    ):
+        rollback_snapshot = inspection.kept(rollback_target)
+    return StandingReport(
+        inspection.name, progress, advise(progress, reappeared), reappeared, rollback_target, rollback_snapshot
+    )
 
 
-def _of_these_members(look: ClusterLook, kept: KeptSnapshot | None) -> KeptSnapshot | None:
-    """Return the snapshot where it tells who was a member: after a recovery all have new ids, and none of them came back."""
-    answering = {id_text(status.member_id) for _, status in look.cluster.view.statuses}
-    return kept if kept is not None and answering <= kept.members else None
+def _of_these_members(inspection: ClusterLook, rollback_snapshot: KeptSnapshot | None) -> KeptSnapshot | None:
+    """Return the snapshot if it lists every responding member, or None otherwise.
+
+    A recovery gives all members new IDs. Comparing them with an older snapshot would misreport them as removed members
+    that reappeared.
+    """
+    responding_ids = {id_text(status.member_id) for _, status in inspection.cluster.view.statuses}
+    return rollback_snapshot if rollback_snapshot is not None and responding_ids <= rollback_snapshot.members else None
 
 
-def _left_by_the_first(progress: Progress, kept: KeptSnapshot | None) -> Minor | None:
-    """Return the minor that the others run where a member is silent and the way back to that minor was kept: the
-    first one to be upgraded did not come back."""
-    is_kept = kept is not None and kept.version.minor_line == progress.new
-    return progress.new if progress.silent and is_kept else None
+def _left_by_the_first(progress: Progress, rollback_snapshot: KeptSnapshot | None) -> Minor | None:
+    """Return the rollback target if the first member to be upgraded appears not to have restarted.
+
+    This is assumed if a member is unreachable and the rollback snapshot has the minor version that the other members
+    run. Otherwise, return None.
+    """
+    snapshot_matches = rollback_snapshot is not None and rollback_snapshot.version.minor_line == progress.new
+    return progress.new if progress.silent and snapshot_matches else None
 
 
-def _ways(look: ClusterLook, report: StandingReport, target: Minor) -> tuple[Way, ...]:
+def _ways(inspection: ClusterLook, report: StandingReport, target: Minor) -> tuple[Way, ...]:
     progress = report.progress
-    asks = progress.stage is Stage.SETTLED and progress.new is not None and progress.new >= (3, 6)
-    revisions = [status.revision for _, status in look.cluster.view.statuses if status.revision]
-    ways = ways_back(
+    should_validate = progress.stage is Stage.SETTLED and progress.new is not None and progress.new >= (3, 6)
+    revisions = [status.revision for _, status in inspection.cluster.view.statuses if status.revision]
+    paths = ways_back(
         Standing(
             progress,
             target,
-            look.cluster.commands,
-            look.context.clock.now(),
+            inspection.cluster.commands,
+            inspection.context.clock.now(),
             report.kept,
-            refusal=ask_downgrade(look.target, look.context, minor_text(target)) if asks else None,
+            refusal=ask_downgrade(inspection.target, inspection.context, minor_text(target))
+            if should_validate
+            else None,
             revision=max(revisions, default=None),
         )
     )
-    if not look.store_problem:
-        return ways
-    unasked = hint(
-        f"Cannot look for a rollback snapshot because the store is unavailable: {look.store_problem}. Check the store:",
+    if not inspection.store_problem:
+        return paths
+    store_hint = hint(
+        f"Cannot look for a rollback snapshot because the store is unavailable: {inspection.store_problem}. "
+        "Check the store:",
         ShellCommand("etcd-dr snapshot list"),
     )
-    return tuple(replace(way, why=unasked) if way.name is WayName.SNAPSHOT else way for way in ways)
+    return tuple(replace(path, why=store_hint) if path.name is WayName.SNAPSHOT else path for path in paths)
 
 
-def _standing_page(run: Run, look: ClusterLook, report: StandingReport) -> Page:
-    refusing = {row.label for row in look.cluster.view.listed if row.refuses_us}
+def _standing_page(invocation: Run, inspection: ClusterLook, report: StandingReport) -> Page:
+    denied_labels = {row.label for row in inspection.cluster.view.listed if row.refuses_us}
     rows: list[tuple[Cell, ...]] = []
-    for each in report.progress.members:
-        silent = ("running, access denied" if each.label in refusing else "DOWN", "bad")
-        minors = (minor_text(minor) if minor is not None else None for minor in (each.cluster, each.storage))
-        rows.append((each.label, str(each.server) if each.server else silent, *minors))
+    for member in report.progress.members:
+        unreachable_cell = ("running, access denied" if member.label in denied_labels else "DOWN", "bad")
+        minors = (minor_text(minor) if minor is not None else None for minor in (member.cluster, member.storage))
+        rows.append((member.label, str(member.server) if member.server else unreachable_cell, *minors))
     yield f"{report.cluster}: {report.advice.said}"
     yield ["", table(("MEMBER", "ETCD", "CLUSTER", "STORAGE"), rows, unknown="-")]
     if not report.ways:
         yield ["", hint_block(report.advice.next_step)]
-        yield from _kept_line(run, report.kept, report.progress)
-        if look.store_problem:
-            yield f"cannot check the store: {look.store_problem}"
-    best = next((way for way in report.ways if way.is_open), None)
-    for way in report.ways:
-        yield ["", _way(way, is_best=way is best)]
+        yield from _kept_line(invocation, report.kept, report.progress)
+        if inspection.store_problem:
+            yield f"cannot check the store: {inspection.store_problem}"
+    best = next((path for path in report.ways if path.is_open), None)
+    for path in report.ways:
+        yield ["", _way(path, is_best=path is best)]
 
 
-def _kept_line(run: Run, kept: KeptSnapshot | None, progress: Progress) -> Page:
-    """Yield what leads back, and how to let it go only where the upgrade is over: before it, the same snapshot is all
-    there will be.
+def _kept_line(invocation: Run, rollback_snapshot: KeptSnapshot | None, progress: Progress) -> Page:
+    """Yield the line that identifies the rollback snapshot.
+
+    A hint to unpin the snapshot is added only after the upgrade is complete, because until then it may be the only
+    means of rolling back.
     """
-    if kept is not None:
-        is_over = progress.stage is Stage.SETTLED and not progress.silent and kept.version.minor_line != progress.new
-        yield f"rollback snapshot: {kept.id} (etcd {kept.version})"
-        if is_over:
+    if rollback_snapshot is not None:
+        is_complete = (
+            progress.stage is Stage.SETTLED
+            and not progress.silent
+            and rollback_snapshot.version.minor_line != progress.new
+        )
+        yield f"rollback snapshot: {rollback_snapshot.id} (etcd {rollback_snapshot.version})"
+        if is_complete:
             unpin = hint(
                 "When you are sure that you will not roll back, unpin the snapshot:",
-                ShellCommand(f"etcd-dr snapshot unpin {kept.id}"),
+                ShellCommand(f"etcd-dr snapshot unpin {rollback_snapshot.id}"),
             )
-            yield hint_block(run.paste.completed(unpin), label="  ")
+            yield hint_block(invocation.paste.completed(unpin), label="  ")
 
 
-def _way(way: Way, *, is_best: bool) -> Table:
-    word = ("available", "doubtful") if way.is_open else ("unavailable", "weak")
-    if way.is_open and way.name is WayName.SNAPSHOT:
-        word = "last resort", "doubtful"
+def _way(path: Way, *, is_best: bool) -> Table:
+    label = ("available", "doubtful") if path.is_open else ("unavailable", "weak")
+    if path.is_open and path.name is WayName.SNAPSHOT:
+        label = "last resort", "doubtful"
     elif is_best:
-        word = "RECOMMENDED", "good"
-    rows: list[tuple[Cell, Cell]] = [(word, _NAMES[way.name]), ("", hint_cell(way.why))]
-    if way.is_open:
-        rows.append(("", f"Discards {way.loses}." if way.name is WayName.SNAPSHOT else "No data is lost."))
-    return facts([*rows, *(("", hint_cell(f"{number}. {step}")) for number, step in enumerate(way.steps, 1))])
+        label = "RECOMMENDED", "good"
+    rows: list[tuple[Cell, Cell]] = [(label, _NAMES[path.name]), ("", hint_cell(path.why))]
+    if path.is_open:
+        rows.append(("", f"Discards {path.loses}." if path.name is WayName.SNAPSHOT else "No data is lost."))
+    return facts([*rows, *(("", hint_cell(f"{number}. {step}")) for number, step in enumerate(path.steps, 1))])

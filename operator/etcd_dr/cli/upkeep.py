@@ -1,8 +1,10 @@
-"""`etcd-dr members defragment`: the plan, the question, and what each member gave back.
+"""The `etcd-dr members defragment` command.
 
-- The plan is shown before the question. It is made anew before each member, so a leader that changed still comes last.
-- What forbids it is part of the answer, beside what was done until then.
-- An active NOSPACE alarm is always reported, because the cluster rejects writes even after a successful run.
+The command shows its plan before it prompts for confirmation. The plan is recalculated before each member, so the
+leader is defragmented last even if leadership changes. If the run is blocked, the output includes the reason and the
+members that were already defragmented.
+
+An active NOSPACE alarm is always reported, because the cluster rejects writes even after a successful run.
 """
 
 from __future__ import annotations
@@ -15,13 +17,19 @@ from etcd_dr.cli.output import Output, Page, Table, draw, facts, hint_cell, tabl
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Run, confirm, open_place
 from etcd_dr.commands import MembersDefragment
+from etcd_dr.documents.defragmentation import (
+    DefragmentationBlockerDocument,
+    DefragmentationDocument,
+    DefragmentationRunDocument,
+    PlannedDefragmentationDocument,
+    SpaceAlarmDocument,
+)
 from etcd_dr.domain.defragmentation import Defragmentation
-from etcd_dr.domain.documents import exact_document
 from etcd_dr.domain.health.findings.rule import listing
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.domain.text import count, plain, size
 from etcd_dr.domain.upkeep.alarm import SpaceAlarm
-from etcd_dr.domain.upkeep.plan import Obstacle, UpkeepPlan
+from etcd_dr.domain.upkeep.plan import Obstacle, PlannedMember, UpkeepPlan
 from etcd_dr.errors import Busy, Cancelled, EtcdError
 from etcd_dr.wiring.members import check_members
 from etcd_dr.wiring.upkeep import upkeep_ports
@@ -30,97 +38,106 @@ from etcd_dr.workflows.upkeep.defragment import Defragmenter
 _WRITES_BLOCKED_EXIT_STATUS = 1
 
 
-def defragment(run: Run, options: MembersDefragment) -> int:
-    target = run.target()
-    shared = run.context(with_events=False)
-    check_members(target, shared)
+def defragment(invocation: Run, options: MembersDefragment) -> int:
+    target = invocation.target()
+    context = invocation.context(with_events=False)
+    check_members(target, context)
 
     def show(done: Defragmentation) -> None:
-        if run.output is Output.TABLE:
-            run.screen.line(plain(done.summary))
+        if invocation.output is Output.TABLE:
+            invocation.screen.line(plain(done.summary))
 
-    with ExitStack() as opened:
+    with ExitStack() as stack:
         archive = None
-        stored = None
+        snapshot_facts = None
         cluster = target.name or NAME_FOR_THE_FIRST
         if target.store is None:
-            run.note(
+            invocation.note(
                 "note: no store is specified. etcd-dr cannot check whether a recovery is in progress, and `etcd-dr "
                 "health` will not show the defragmentation result."
             )
         else:
-            place = opened.enter_context(open_place(run, shared, by_members=True))
-            archive = place.archive
-            stored = StoredSnapshots(place.target, place.archive).facts()
-            cluster = place.cluster
-        work = Defragmenter(upkeep_ports(target, shared, archive, stored), by=whoami(), when_needed=options.when_needed)
-        plan = work.plan()
-        obstacle = plan.obstacle
-        if run.output is Output.TABLE and plan.members:
-            draw(run.screen, _plan_table(plan), "")
-        if obstacle is None and plan.due and plan.free_bytes is None:
-            run.note(
+            access = stack.enter_context(open_place(invocation, context, by_members=True))
+            archive = access.archive
+            snapshot_facts = StoredSnapshots(access.target, access.archive).facts()
+            cluster = access.cluster
+        defragmenter = Defragmenter(
+            upkeep_ports(target, context, archive, snapshot_facts), by=whoami(), when_needed=options.when_needed
+        )
+        plan = defragmenter.plan()
+        blocker = plan.obstacle
+        if invocation.output is Output.TABLE and plan.members:
+            draw(invocation.screen, _plan_table(plan), "")
+        if blocker is None and plan.due and plan.free_bytes is None:
+            invocation.note(
                 "note: cannot check the free disk space. Each member needs free space of at least the size shown in "
                 "the IN USE column, plus 256 MiB."
             )
-        if obstacle is None and plan.due and not options.dry_run:
-            what = (
-                f"This will defragment {listing(each.member for each in plan.due)}. A member does not serve requests "
-                "while it is being defragmented"
+        if blocker is None and plan.due and not options.dry_run:
+            prompt = (
+                f"This will defragment {listing(planned.member for planned in plan.due)}. A member does not "
+                "serve requests while it is being defragmented"
             )
-            confirm(run, what, cluster=cluster, yes=options.yes)
-            with stopped_by_signals() as switch:
-                work.ports = upkeep_ports(target, shared.stopped_by(switch), archive, stored)
+            confirm(invocation, prompt, cluster=cluster, yes=options.yes)
+            with stopped_by_signals() as cancellation:
+                defragmenter.ports = upkeep_ports(target, context.stopped_by(cancellation), archive, snapshot_facts)
                 try:
-                    obstacle = work.defragment_all(show)
+                    blocker = defragmenter.defragment_all(show)
                 except Cancelled as error:
-                    error.next_step = (
-                        f"Members that were already defragmented: {listing(e.member for e in work.done) or 'none'}."
-                    )
+                    finished = listing(result.member for result in defragmenter.done) or "none"
+                    error.next_step = f"Members that were already defragmented: {finished}."
                     raise
-    if obstacle is not None:
-        obstacle = replace(obstacle, next_step=run.paste.completed(obstacle.next_step))
-    alarm = work.alarm
+
+    if blocker is not None:
+        blocker = replace(blocker, next_step=invocation.paste.completed(blocker.next_step))
+    alarm = defragmenter.alarm
     if alarm is not None:
-        alarm = replace(alarm, next_step=run.paste.completed(alarm.next_step))
-    freed = sum(each.freed_bytes or 0 for each in work.done)
-    document = {
-        "cluster": cluster,
-        "dry_run": options.dry_run,
-        "plan": exact_document(plan.members),
-        "defragmented": exact_document(work.done),
-        "freed_bytes": freed,
-        "obstacle": exact_document(obstacle),
-        "alarm": exact_document(alarm),
-    }
-    run.answer(document, lambda: _ending(work, plan, obstacle, alarm, freed))
-    if obstacle is None:
+        alarm = replace(alarm, next_step=invocation.paste.completed(alarm.next_step))
+    freed_bytes = sum(result.freed_bytes or 0 for result in defragmenter.done)
+
+    document = DefragmentationRunDocument(
+        cluster=cluster,
+        dry_run=options.dry_run,
+        plan=[PlannedDefragmentationDocument.of(planned) for planned in plan.members],
+        defragmented=[DefragmentationDocument.of(result) for result in defragmenter.done],
+        freed_bytes=freed_bytes,
+        obstacle=None if blocker is None else DefragmentationBlockerDocument.of(blocker),
+        alarm=None if alarm is None else SpaceAlarmDocument.of(alarm),
+    )
+    invocation.answer(document, lambda: _ending(defragmenter, plan, blocker, alarm, freed_bytes))
+    if blocker is None:
         can_proceed = options.dry_run and bool(plan.due)
         return 0 if alarm is None or can_proceed else _WRITES_BLOCKED_EXIT_STATUS
-    return EtcdError.exit_status if any(each.failure for each in work.done) else Busy.exit_status
+    return EtcdError.exit_status if any(result.failure for result in defragmenter.done) else Busy.exit_status
 
 
 def _plan_table(plan: UpkeepPlan) -> Table:
     rows = (
         (
-            each.member,
-            size(each.db_size_bytes),
-            size(each.db_in_use_bytes) if each.db_in_use_bytes is not None else None,
-            f"skip: {each.skipped}" if each.skipped else "defragment last (leader)" if each.is_leader else "defragment",
+            planned.member,
+            size(planned.db_size_bytes),
+            size(planned.db_in_use_bytes) if planned.db_in_use_bytes is not None else None,
+            _describe_action(planned),
         )
-        for each in plan.members
+        for planned in plan.members
     )
     return table(("MEMBER", "DB", "IN USE", "PLAN"), rows, right=("DB", "IN USE"), unknown="-")
 
 
+def _describe_action(planned: PlannedMember) -> str:
+    if planned.skipped:
+        return f"skip: {planned.skipped}"
+    return "defragment last (leader)" if planned.is_leader else "defragment"
+
+
 def _ending(
-    work: Defragmenter, plan: UpkeepPlan, obstacle: Obstacle | None, alarm: SpaceAlarm | None, freed: int
+    defragmenter: Defragmenter, plan: UpkeepPlan, blocker: Obstacle | None, alarm: SpaceAlarm | None, freed_bytes: int
 ) -> Page:
-    if obstacle is not None:
-        word = "stopped" if work.done else "blocked"
-        yield facts([((word, "bad"), obstacle.summary), ("next", hint_cell(obstacle.next_step))])
-    elif work.done:
-        yield f"freed {size(freed)} on {count(len(work.done), 'member')}", "good"
+    if blocker is not None:
+        label = "stopped" if defragmenter.done else "blocked"
+        yield facts([((label, "bad"), blocker.summary), ("next", hint_cell(blocker.next_step))])
+    elif defragmenter.done:
+        yield f"freed {size(freed_bytes)} on {count(len(defragmenter.done), 'member')}", "good"
     else:
         yield "dry run: all checks passed and nothing was changed" if plan.due else "no member needs defragmentation"
     if alarm is not None:

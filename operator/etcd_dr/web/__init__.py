@@ -1,10 +1,10 @@
-"""The status page: could each cluster be recovered right now, at a glance, for a person at 3 a.m.
+"""The status page, which shows at a glance whether each cluster can be recovered.
 
-- It only reads, and only the board that the operator's jobs write. It asks no member and no store, so a page that is
-  looked at costs them nothing, and it answers when both are gone.
-- The verdict comes first, then why, then the evidence. Everything that matters is in the HTML as it is served; the
-  script only renews it (the same page, fetched again), so there is one renderer and it is this one.
-- What came from a bucket, a member or a user is hostile: templates escape everything, control characters are shown as
-  such, and the content security policy allows no inline script or style at all.
-- Every visitor is authenticated, unless the page is on loopback (`site`); tokens are never in a URL.
+- The page reads only the operator's in-memory `StatusBoard`. It puts no load on etcd or the store, and it works while
+  both are down.
+- Each page shows the verdict, then the reasons, then the evidence. All rendering happens on the server. The script
+  refreshes a page by fetching it again.
+- Text from stores, members and users is untrusted. Templates escape all values, including control characters, and the
+  content security policy forbids inline scripts and styles.
+- Authentication is required unless the page listens on a loopback address. Tokens never appear in URLs.
 """

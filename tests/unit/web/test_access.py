@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.errors import ConfigError
-from etcd_dr.web.site import SESSION_SECONDS
+from etcd_dr.web.access import SESSION_SECONDS
 from fakes.page_client import TOKEN, PageClient, served
 
 BEARER = {"Authorization": f"Bearer {TOKEN}"}

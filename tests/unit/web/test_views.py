@@ -9,7 +9,7 @@ import pytest
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.web.rendering import commands, length, number
-from etcd_dr.web.views import RANGES, timeline_of
+from etcd_dr.web.timeline import RANGES, timeline_of
 from fakes.catalogue import snapshot
 from fakes.change_log import changes_known, segment
 from fakes.clock import MORNING

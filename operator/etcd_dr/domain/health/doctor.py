@@ -1,7 +1,7 @@
-"""The doctor's report: what was found, worst first, and what could not be looked at.
+"""The report of `etcd-dr doctor`, and the legacy codes of its findings.
 
-Some findings had codes of their own before the doctor made a health round. Scripts and old reports go on to use those:
-they stay explained, and the doctor's JSON has each of these findings under both names.
+Existing scripts and saved reports still use the legacy codes. `doctor --explain` therefore accepts them, and the JSON
+output lists each affected finding under both its current code and its legacy code.
 """
 
 from __future__ import annotations
@@ -9,12 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 
-from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.findings import Code, Finding, Severity, worst_severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.report import finding_document
-from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout
 
@@ -32,8 +28,8 @@ _OF_CONTROL_PLANES = _OF_ETCD | {
 _FOUND_BY_RULES = frozenset({"kubernetes_authority"})
 
 
-def _now(now: str, former: Code) -> Code:
-    return replace(former, remedy=f"This problem is now reported as {now}. {former.remedy}")
+def _now(replacement: str, legacy: Code) -> Code:
+    return replace(legacy, remedy=f"This problem is now reported as {replacement}. {legacy.remedy}")
 
 
 FORMER = (
@@ -128,7 +124,7 @@ FORMER = (
 _NAMES: Mapping[str, str] = {
     "quorum.lost": "etcd.quorum_lost",
     "quorum.no_tolerance": "etcd.no_tolerance",
-    "quorum.even_voters": "etcd.member_count",  # which is a code of its own, too, for too many members
+    "quorum.even_voters": "etcd.member_count",  # This is also the current code for too many members.
     "leader.several": "etcd.several_leaders",
     "leader.none": "etcd.no_leader",
     "member.isolated": "etcd.no_leader",
@@ -144,14 +140,17 @@ _NAMES: Mapping[str, str] = {
 
 
 def former_name(finding: Finding) -> str | None:
-    """Return the code that the doctor on Talos once had for it, None where it has been the same."""
+    """Return the finding's legacy code on Talos, or None if it has no legacy code."""
     name = _NAMES.get(finding.code)
     return _SINGLE if name == "etcd.no_tolerance" and finding.evidence.get("voters") == 1 else name
 
 
 @dataclass(frozen=True, slots=True)
 class Unseen:
-    """A question that got no answer. `host` is empty where the reason is our role, which is the same on all nodes."""
+    """A Talos or Kubernetes API query that failed.
+
+    `host` is empty if the failure is not specific to one node, as with a missing Talos role.
+    """
 
     question: str
     host: str
@@ -162,7 +161,7 @@ class Unseen:
 
     @property
     def reason(self) -> str:
-        """The failure without the name of the call, so that questions with the same one can stand in one line."""
+        """The cause of the failure. It omits the name of the API call, so that probes can be grouped by cause."""
         if self.failure.needed_role:
             return f"requires the role {self.failure.needed_role}"
         return "the request timed out" if self.failure.code == MemberTimeout.code else self.failure.message
@@ -170,7 +169,7 @@ class Unseen:
 
 @dataclass(frozen=True, slots=True)
 class DoctorReport:
-    """One look at the nodes, with its findings."""
+    """The result of inspecting a cluster's nodes, with the most severe findings first."""
 
     cluster: str
     observation: TalosObservation | HostsObservation
@@ -179,7 +178,7 @@ class DoctorReport:
 
     @property
     def platform(self) -> str:
-        """`talos`, or what the configuration says: `static-pod`, `systemd`."""
+        """The platform name, such as `talos`, `static-pod` or `systemd`."""
         return self.observation.platform if isinstance(self.observation, HostsObservation) else "talos"
 
     @property
@@ -192,82 +191,36 @@ class DoctorReport:
 
     @property
     def not_looked_at(self) -> tuple[Unseen, ...]:
-        """The questions that nodes which answer left open, and no finding tells of."""
+        """The probes that failed on reachable Talos nodes and are not already explained by a finding."""
         if isinstance(self.observation, HostsObservation):
             return ()
-        found = {str(unseen): unseen for unseen in _unseen(self.observation)}
-        return tuple(found.values())
+        unique = {str(probe): probe for probe in _unseen(self.observation)}
+        return tuple(unique.values())
 
     @property
     def summary(self) -> str:
-        """The report in one line."""
+        """A one-line summary with the most severe finding and the number of reachable nodes."""
         nodes = self.observation.control_planes
-        answering = self.observation.answering
-        text = f"{len(answering)} of {count(len(nodes), 'control plane node')} reachable"
-        worst = [f for f in self.findings if f.severity.rank > Severity.INFO.rank]
-        if worst:
-            about = f"{worst[0].member}: " if worst[0].member else ""
-            more = f" (and {count(len(worst) - 1, 'more finding')})" if len(worst) > 1 else ""
-            text = f"{about}{worst[0].summary}{more}; {text}"
+        reachable = self.observation.answering
+        text = f"{len(reachable)} of {count(len(nodes), 'control plane node')} reachable"
+        problems = [finding for finding in self.findings if finding.severity.rank > Severity.INFO.rank]
+        if problems:
+            prefix = f"{problems[0].member}: " if problems[0].member else ""
+            more = f" (and {count(len(problems) - 1, 'more finding')})" if len(problems) > 1 else ""
+            text = f"{prefix}{problems[0].summary}{more}; {text}"
         return f"{self.severity.upper()} {self.cluster}: {text}"
 
 
-def doctor_document(report: DoctorReport) -> dict[str, object]:
-    """Return the whole report as plain values for JSON or YAML (docs/reference/json-output.md)."""
-    seen = report.observation
-    keys = "cluster platform taken_at=observation.taken_at duration_seconds=seconds severity exit_status summary"
-    return {
-        "version": 1,
-        **chosen_document(report, f"{keys} has_quorum=observation.has_quorum"),
-        "nodes": [_host(seen, node) for node in seen.nodes]
-        if isinstance(seen, HostsObservation)
-        else [_talos_node(node) for node in seen.nodes],
-        "findings": [document for finding in report.findings for document in _findings(seen, finding)],
-        "not_looked_at": [str(unseen) for unseen in report.not_looked_at],
-    }
-
-
-def _findings(seen: TalosObservation | HostsObservation, finding: Finding) -> Iterator[dict[str, object]]:
-    """Yield a finding, and once more under the name that programs may look for."""
-    yield finding_document(finding)
-    name = former_name(finding) if isinstance(seen, TalosObservation) else None
-    if name is not None:
-        yield finding_document(finding) | {"code": name, "same_as": finding.code}
-
-
-def _unseen(seen: TalosObservation) -> Iterator[Unseen]:
-    for node in seen.nodes:
+def _unseen(observation: TalosObservation) -> Iterator[Unseen]:
+    for node in observation.nodes:
         service = node.service("etcd")
         skipped = _FOUND_BY_RULES | (_OF_CONTROL_PLANES if node.is_worker else frozenset())
         if service is not None and not service.is_healthy:
-            skipped |= _OF_ETCD  # the findings say why it does not answer
-        for question in (each.name for each in fields(node) if each.name not in ("address", *skipped)):
-            failure = getattr(node, question).failure
+            skipped |= _OF_ETCD  # The findings already explain why etcd is not responding.
+        for probe_name in (field.name for field in fields(node) if field.name not in ("address", *skipped)):
+            failure = getattr(node, probe_name).failure
             if failure is not None and node.answers:
-                is_ours = failure.code == AccessDenied.code
-                yield Unseen(question, "" if is_ours else node.host, failure)
-    if seen.kubernetes.failure is not None:
-        yield Unseen("kubernetes", "", seen.kubernetes.failure)
-
-
-def _talos_node(node: TalosReport) -> dict[str, object]:
-    return {
-        **chosen_document(node, "address answers version=version.value.tag machine_type=machine_type.value"),
-        **chosen_document(node.service("etcd"), "etcd=state etcd_healthy=is_healthy"),
-        **chosen_document(node.status.value, "member_id is_leader is_learner db_size_bytes"),
-        "failure": str(node.version.failure) if node.version.failure and not node.answers else None,
-    }
-
-
-def _host(seen: HostsObservation, node: NodeReport) -> dict[str, object]:
-    etcd = node.etcd
-    return {
-        **chosen_document(node, "name place answers"),
-        "hostname": node.hostname or None,
-        "etcd_running": node.is_running,
-        "etcd_version": node.etcd_version if etcd is not None else None,
-        "member_name": etcd.member_name if etcd is not None and etcd.settings else None,
-        **chosen_document(seen.member_of(node), "member_id=id"),
-        **chosen_document(node, "data_dir=etcd.data_dir db_size_bytes=data.database_bytes"),
-        "failure": str(node.failure) if node.failure is not None else None,
-    }
+                is_access_denied = failure.code == AccessDenied.code
+                yield Unseen(probe_name, "" if is_access_denied else node.host, failure)
+    if observation.kubernetes.failure is not None:
+        yield Unseen("kubernetes", "", observation.kubernetes.failure)

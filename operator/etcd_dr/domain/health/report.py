@@ -1,12 +1,7 @@
-"""A health report: its findings, members and limits, as people and monitoring systems read it.
+"""The result of a health check: the quorum status, the state of each member, and the findings.
 
-- A finding has a stable `code` (docs/reference/findings.md lists all), says what it saw as evidence, and what to do
-  next. Rules find them (domain/health/findings).
-- Rows are the listed members, by name, followed by endpoints that belong to none of them. Who is who is worked out
-  before (domain/members/cluster_view.py).
-- The report's severity is that of its worst finding, and its exit status is what Nagios expects of a check.
-- The document is the stable shape of `health -o json` (docs/reference/json-output.md); a fact that is
-  not known is null, never left out.
+The rules in `domain/health/findings` produce the findings, and `ClusterView` matches endpoints to members. A report has
+the severity of its worst finding, and its exit status follows the Nagios plugin convention.
 """
 
 from __future__ import annotations
@@ -15,12 +10,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberStatus
 from etcd_dr.domain.defragmentation import Defragmentation
-from etcd_dr.domain.documents import chosen_document, exact_document
 from etcd_dr.domain.findings import Finding, Severity, worst_severity
 from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember, alarm_kinds, status_of
 from etcd_dr.domain.members.observation import Certificate, EndpointObservation, Observation
@@ -40,26 +33,26 @@ _QUORUM_WORDS = {
 
 
 def for_people(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Return the findings in order, with a problem that several members share merged into one finding.
+    """Return the findings in order, merging those that report the same problem on several members.
 
-    For a failed connection, findings that differ only in the host count as the same. The merged finding shows `HOST` in
-    its place.
+    Connection failures are merged even if their text differs in the host. The merged finding uses the placeholder
+    `HOST` instead.
     """
-    alike: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
+    groups: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
     for finding in findings:
         host = _host_of(finding)
         summary, step = _without_own_host(finding, host)
-        is_of_node = bool(finding.member and host) and host not in step
-        key = (finding.code, summary, step) if is_of_node else (*map(str, finding.identity), finding.summary)
-        alike.setdefault(key, []).append((finding, host))
-    return tuple(_as_one(found) for found in alike.values())
+        is_mergeable = bool(finding.member and host) and host not in step
+        key = (finding.code, summary, step) if is_mergeable else (*map(str, finding.identity), finding.summary)
+        groups.setdefault(key, []).append((finding, host))
+    return tuple(_as_one(group) for group in groups.values())
 
 
 def _host_of(finding: Finding) -> str:
     """Return the host in a finding's endpoint, or in its ssh destination such as `ssh admin@10.0.0.1`."""
-    place = str(finding.evidence.get("place", ""))
-    if place.startswith("ssh "):
-        return place.removeprefix("ssh ").rpartition("@")[2]
+    location = str(finding.evidence.get("place", ""))
+    if location.startswith("ssh "):
+        return location.removeprefix("ssh ").rpartition("@")[2]
     return urlsplit(str(finding.evidence.get("endpoint", ""))).hostname or ""
 
 
@@ -70,25 +63,26 @@ def _without_own_host(finding: Finding, host: str) -> tuple[str, str]:
     return finding.summary, finding.next_step
 
 
-def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
-    first, host = found[0]
-    if len(found) == 1:
+def _as_one(group: Sequence[tuple[Finding, str]]) -> Finding:
+    first, host = group[0]
+    if len(group) == 1:
         return first
-    hosts = ", ".join(dict.fromkeys(host for _, host in found))
+    hosts = ", ".join(dict.fromkeys(host for _, host in group))
     is_same_host = hosts == host
     summary, step = (first.summary, first.next_step) if is_same_host else _without_own_host(first, host)
     if step.count("HOST") > first.next_step.count("HOST"):
         step = hint(step, f"Replace HOST with each of these hosts: {hosts}.")
-    keys = dict.fromkeys(key for each, _ in found for key in each.evidence)
+    keys = dict.fromkeys(key for finding, _ in group for key in finding.evidence)
     values = {
-        key: dict.fromkeys(str(each.evidence[key]) for each, _ in found if each.evidence.get(key)) for key in keys
+        key: dict.fromkeys(str(finding.evidence[key]) for finding, _ in group if finding.evidence.get(key))
+        for key in keys
     }
     return replace(
         first,
-        member=", ".join(each.member or "" for each, _ in found),
+        member=", ".join(finding.member or "" for finding, _ in group),
         summary=summary,
         next_step=step,
-        evidence={key: ", ".join(told) for key, told in values.items()},
+        evidence={key: ", ".join(distinct) for key, distinct in values.items()},
     )
 
 
@@ -98,7 +92,11 @@ def data_loss_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
 
 
 class MemberRole(StrEnum):
-    """`not-started`: added to the list, never joined. `unlisted`: an endpoint that belongs to no listed member."""
+    """A member's role in the cluster.
+
+    `VOTER` is a voting member that is not responding. `NOT_STARTED` is a member that was added but never joined.
+    `UNLISTED` is an endpoint that does not belong to any member in the member list.
+    """
 
     LEADER = "leader"
     FOLLOWER = "follower"
@@ -110,9 +108,10 @@ class MemberRole(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberHealth:
-    """What is known of one member. `None` is "not known"; sizes are bytes, lags are raft entries or revisions.
+    """The observed state of one member.
 
-    `role` is `voter` for a listed voter that does not answer. `failure` says why it does not.
+    Unknown values are None. `revision_lag` counts revisions, and `applied_lag` counts raft entries. If the member is
+    unreachable, `failure` contains the reason.
     """
 
     label: str
@@ -144,23 +143,28 @@ class MemberHealth:
 
     @property
     def was_asked(self) -> bool:
-        """Whether an endpoint leads to it: of a member without one it is not known that it is down."""
+        """Whether the member was queried or has never started. Otherwise, it must not be reported as down."""
         return self.endpoint is not None or self.role is MemberRole.NOT_STARTED
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether it is a learner that has not come as far as the login: others take us, or it would
-        not be known as one."""
+        """Whether the member is a learner that has not yet replicated the authentication data.
+
+        The credentials must be valid, because another member accepted them and listed this member as a learner.
+        """
         return self.role is MemberRole.LEARNER and not self.answers and self.failure_code == AccessDenied.code
 
     @property
     def refuses_us(self) -> bool:
-        """Whether it runs, and a login or a certificate does not fit: it is not down."""
+        """Whether the member is running, but authentication or the TLS handshake failed."""
         return not self.answers and Failure(self.failure_code, self.failure).is_refusal
 
 
 def quota_bytes(endpoint: EndpointObservation) -> int | None:
-    """Return the member's database quota: from its status (3.6 and newer), else from its metrics, else None."""
+    """Return the member's database quota, or None if it is unknown.
+
+    etcd 3.6 and later report the quota in their status. Older versions report it only as a metric.
+    """
     status = endpoint.latest_status
     metrics = endpoint.http.metrics.value
     if status and status.db_quota_bytes:
@@ -169,30 +173,30 @@ def quota_bytes(endpoint: EndpointObservation) -> int | None:
 
 
 def member_rows(observation: Observation, view: ClusterView) -> tuple[MemberHealth, ...]:
-    """Return one row for each listed member, by name, then those of endpoints that belong to none."""
+    """Return one row per listed member, sorted by name, followed by rows for unlisted endpoints."""
     newest = max((status for _, status in view.statuses), key=lambda status: status.revision, default=None)
     alarms = alarm_kinds(view)
     listed = {row.member.id for row in view.listed}
-    rows: list[tuple[MemberHealth, int | None, EndpointObservation | None]] = [
-        (_silent(row) if row.seen is None else _answering(row.seen, row.member, newest), row.member.id, row.seen)
-        for row in sorted(view.listed, key=lambda row: row.label)
-    ]
+    rows = []
+
+    def add_row(row: MemberHealth, member_id: int | None, endpoint: EndpointObservation | None) -> None:
+        expires_at = _expiry(observation, member_id, endpoint)
+        member_alarms = alarms.get(member_id, ()) if member_id in listed else ()
+        rows.append(replace(row, certificate_not_after=expires_at, alarms=member_alarms))
+
+    for entry in sorted(view.listed, key=lambda entry: entry.label):
+        row = _silent(entry) if entry.seen is None else _answering(entry.seen, entry.member, newest)
+        add_row(row, entry.member.id, entry.seen)
     for endpoint, status in view.statuses:
         if status.member_id not in listed:
             member = Member(status.member_id, "", (), (endpoint.endpoint,), status.is_learner)
-            rows.append((_answering(endpoint, member, newest, is_listed=not listed), member.id, endpoint))
+            add_row(_answering(endpoint, member, newest, is_listed=not listed), member.id, endpoint)
     for endpoint in view.foreign:
         member = Member(view.member_id(endpoint), "", (), (endpoint.endpoint,))
-        rows.append((_answering(endpoint, member, None, is_listed=False), None, endpoint))
-    rows += [(_without_answer(e.endpoint, MemberRole.UNLISTED, e), None, e) for e in view.unlisted_silent]
-    return tuple(
-        replace(
-            found,
-            certificate_not_after=_expiry(observation, member_id, endpoint),
-            alarms=alarms.get(member_id, ()) if member_id in listed else (),
-        )
-        for found, member_id, endpoint in rows
-    )
+        add_row(_answering(endpoint, member, None, is_listed=False), None, endpoint)
+    for endpoint in view.unlisted_silent:
+        add_row(_without_answer(endpoint.endpoint, MemberRole.UNLISTED, endpoint), None, endpoint)
+    return tuple(rows)
 
 
 def _answering(
@@ -215,7 +219,7 @@ def _answering(
         version=status.version,
         has_leader=bool(status.leader_id),
         answers_quorum_read=endpoint.quorum_read.is_known if endpoint.quorum_read.was_asked else None,
-        revision=status.revision or None,  # etcd begins at 1; Talos does not show it
+        revision=status.revision or None,  # Revisions start at 1. The Talos API does not report them.
         revision_lag=status.revisions_behind(newest) if newest and status.revision else None,
         raft_term=status.raft_term,
         raft_applied_index=status.raft_applied_index,
@@ -231,39 +235,39 @@ def _answering(
 
 def _silent(row: ListedMember) -> MemberHealth:
     role = MemberRole.LEARNER if row.member.is_learner else MemberRole.VOTER
-    found = _without_answer(
+    health = _without_answer(
         row.label, role if row.has_started else MemberRole.NOT_STARTED, row.tried[0] if row.tried else None
     )
     member = row.member
     if row.is_out_of_reach:
-        found = replace(found, failure=OUT_OF_REACH)
-    return replace(found, member_id=member.id, peer_urls=member.peer_urls, client_urls=member.client_urls)
+        health = replace(health, failure=OUT_OF_REACH)
+    return replace(health, member_id=member.id, peer_urls=member.peer_urls, client_urls=member.client_urls)
 
 
-def _without_answer(label: str, role: MemberRole, tried: EndpointObservation | None) -> MemberHealth:
-    failure = tried.status.failure if tried else None
+def _without_answer(label: str, role: MemberRole, attempt: EndpointObservation | None) -> MemberHealth:
+    failure = attempt.status.failure if attempt else None
     return MemberHealth(
         label=label,
         role=role,
         answers=False,
-        endpoint=tried.endpoint if tried else None,
-        is_configured=bool(tried and tried.is_configured),
+        endpoint=attempt.endpoint if attempt else None,
+        is_configured=bool(attempt and attempt.is_configured),
         failure_code=failure.code if failure else "",
         failure=failure.message if failure else "",
     )
 
 
 def _expiry(observation: Observation, member_id: int | None, endpoint: EndpointObservation | None) -> datetime | None:
-    """Return when the first certificate ends that the member shows, to clients or to peers."""
-    shown = [peer.certificate.value for peer in observation.peer_certificates if peer.member_id == member_id]
+    """Return the earliest expiry time among the member's server and peer certificates."""
+    certificates = [peer.certificate.value for peer in observation.peer_certificates if peer.member_id == member_id]
     if endpoint is not None:
-        shown.append(endpoint.http.certificate.value)
-    return min((certificate.not_after for certificate in shown if certificate is not None), default=None)
+        certificates.append(endpoint.http.certificate.value)
+    return min((certificate.not_after for certificate in certificates if certificate is not None), default=None)
 
 
 @dataclass(frozen=True, slots=True)
 class HealthReport:
-    """All that one round says. `findings` go from worst to least, then in the order of the rules."""
+    """The result of one health check. Findings are sorted by descending severity, then in rule order."""
 
     cluster: str
     taken_at: datetime
@@ -274,7 +278,7 @@ class HealthReport:
     findings: tuple[Finding, ...]
     certificates: tuple[Certificate, ...] = ()
     defragmented: tuple[Defragmentation, ...] = ()
-    """The last defragmentation of each member, as the store tells."""
+    """The most recent defragmentation of each member, as recorded in the store."""
 
     @property
     def severity(self) -> Severity:
@@ -286,22 +290,24 @@ class HealthReport:
 
     @property
     def is_silent(self) -> bool:
-        """Whether not one member answered: whatever asks them next will wait for nothing."""
+        """Whether no member responded, in which case further requests are likely to time out."""
         return not any(member.answers for member in self.members)
 
     def by_code(self, code: str) -> tuple[Finding, ...]:
-        """Return the findings of one rule."""
-        return tuple(f for f in self.findings if f.code == code)
+        """Return the findings that have the given code."""
+        return tuple(finding for finding in self.findings if finding.code == code)
 
     @property
     def summary(self) -> str:
-        """The report in one line, for people, a Nagios plugin's output and a log message.
+        """A one-line summary, used as the report's headline, as the Nagios status line and in logs.
 
         Data loss comes first, then a quorum problem, then other findings. A healthy quorum comes last. It is omitted
         after data loss, because an empty cluster has quorum too.
         """
         problems = [
-            f for f in self.findings if f.severity.rank > Severity.INFO.rank and not f.code.startswith("quorum.")
+            finding
+            for finding in self.findings
+            if finding.severity.rank > Severity.INFO.rank and not finding.code.startswith("quorum.")
         ]
         distinct = data_loss_first(for_people(problems))
         parts = [finding.headline for finding in distinct[:_MAX_FINDINGS_IN_SUMMARY]]
@@ -321,31 +327,20 @@ class HealthReport:
         return f"{_QUORUM_WORDS[self.quorum.verdict]} ({self.quorum.reason})"
 
     def log_fields(self) -> dict[str, str | int | float | bool | None]:
-        """Return the fields of the round's canonical log line."""
-        answering = [m for m in self.members if m.answers]
-        keys = "quorum=quorum.verdict voters=quorum.voters voters_answering=quorum.answering tolerance=quorum.tolerance"
+        """Return the structured log fields that summarize this health check."""
+        reachable = [member for member in self.members if member.answers]
         return {
-            **chosen_document(self, f"cluster severity {keys}"),
+            "cluster": self.cluster,
+            "severity": self.severity.value,
+            "quorum": self.quorum.verdict.value,
+            "voters": self.quorum.voters,
+            "voters_answering": self.quorum.answering,
+            "tolerance": self.quorum.tolerance,
             "members": len(self.members),
-            "members_answering": len(answering),
-            "revision": max((m.revision for m in answering if m.revision is not None), default=None),
-            "findings": ",".join(sorted({f.code for f in self.findings if f.severity is not Severity.INFO})),
+            "members_answering": len(reachable),
+            "revision": max((member.revision for member in reachable if member.revision is not None), default=None),
+            "findings": ",".join(
+                sorted({finding.code for finding in self.findings if finding.severity is not Severity.INFO})
+            ),
             "duration_seconds": round(self.seconds, 3),
         }
-
-
-def health_document(report: HealthReport) -> dict[str, Any]:
-    """Return the whole report, ready for JSON or YAML."""
-    keys = "cluster cluster_id taken_at duration_seconds=seconds severity exit_status summary quorum members"
-    return {
-        "version": 1,
-        **chosen_document(report, keys),
-        "findings": [finding_document(finding) for finding in report.findings],
-        "certificates": exact_document(report.certificates),
-        "defragmented": exact_document(report.defragmented),
-    }
-
-
-def finding_document(finding: Finding) -> dict[str, Any]:
-    evidence = dict(finding.evidence)  # with all the digits that a rule gave it
-    return {**chosen_document(finding, "code severity member summary next_step"), "evidence": evidence}

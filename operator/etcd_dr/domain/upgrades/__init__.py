@@ -1,4 +1,4 @@
-"""Upgrades of etcd: what would break one and can be seen before, and which way leads back.
+"""Value types and pure functions for checking, rehearsing and rolling back etcd upgrades.
 
-Values and pure rules. What is found wrong is said by domain/health/findings/upgrades.py, with the rest of the findings.
+The rules that produce upgrade findings are in `domain/health/findings/upgrades.py`.
 """

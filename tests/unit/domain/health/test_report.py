@@ -8,8 +8,9 @@ from datetime import timedelta
 
 import pytest
 
+from etcd_dr.documents.health import HealthDocument
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.report import MemberRole, health_document
+from etcd_dr.domain.health.report import MemberRole
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import ConfigError
 from fakes.clock import MORNING
@@ -91,7 +92,7 @@ def test_log_fields_are_plain_and_name_the_findings() -> None:
 
 def test_document_is_json_with_ids_as_text_and_unknowns_as_null() -> None:
     """Programs get every field every time, and no id that loses bits."""
-    document = json.loads(json.dumps(health_document(judged("silence m2"))))
+    document = json.loads(json.dumps(HealthDocument.of(judged("silence m2")).to_dict()))
 
     silent = next(m for m in document["members"] if m["label"] == "m2")
     assert document["cluster_id"] == "cdf818194e3a8c32"
@@ -104,7 +105,7 @@ def test_every_certificate_is_listed_and_times_are_utc_with_a_z_and_their_digits
     """Graphs need a date long before it is a finding."""
     seen = replace(observed("own client 1; own ca 3000"), taken_at=MORNING + timedelta(milliseconds=250))
 
-    document = health_document(health_report(seen, cluster="prod"))
+    document = HealthDocument.of(health_report(seen, cluster="prod")).to_dict()
 
     assert document["taken_at"] == "2026-08-20T03:00:00.250000Z"
     assert [each["role"] for each in document["certificates"]] == ["server"] * 3 + ["client", "ca"]

@@ -13,8 +13,8 @@ import pytest
 
 from etcd_dr.config import parse_config
 from etcd_dr.config.layers import resolve_all
+from etcd_dr.documents.readiness import ReadinessDocument
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.documents import judgement_document
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import K3S, Server
 from etcd_dr.domain.nodes.report import NodeAccess
@@ -273,7 +273,7 @@ def test_estimate_is_what_a_drill_measured_and_what_the_nodes_add() -> None:
 
 
 def test_document_keeps_what_is_not_known_as_null() -> None:
-    whole, empty = (judgement_document(judge_readiness(each)) for each in (facts(), NOT_READ))
+    whole, empty = (ReadinessDocument.of(judge_readiness(each)).to_dict() for each in (facts(), NOT_READ))
 
     assert set(whole) == set(empty)
     assert (whole["recoverable"], whole["exit_status"], whole["as_of"]) == ("yes", 0, "2026-08-20T03:29:30Z")

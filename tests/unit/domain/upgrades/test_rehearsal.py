@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.documents.upgrades import UpgradeRehearsalDocument
 from etcd_dr.domain.nodes.etcd import WrittenSettings, parse_flags
 from etcd_dr.domain.nodes.releases import GONE
 from etcd_dr.domain.upgrades.rehearsal import (
@@ -14,7 +15,6 @@ from etcd_dr.domain.upgrades.rehearsal import (
     RehearsalStep,
     Stand,
     StartSettings,
-    rehearsal_document,
     rehearsed_start,
     warnings_in,
     why_it_ended,
@@ -182,4 +182,4 @@ def test_rehearsal_passes_only_where_every_step_did(results: tuple[bool | None, 
     """What could not be tried proves nothing."""
     steps = tuple(RehearsalStep("start", result, "") for result in results)
 
-    assert rehearsal_document(Rehearsal("prod", "member m1", "3.6.17", steps))["passed"] is passed
+    assert UpgradeRehearsalDocument.of(Rehearsal("prod", "member m1", "3.6.17", steps)).to_dict()["passed"] is passed

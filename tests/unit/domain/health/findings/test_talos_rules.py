@@ -14,10 +14,11 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.documents.doctor import DoctorDocument
 from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.control_plane import TalosObservation
-from etcd_dr.domain.health.doctor import DoctorReport, doctor_document
+from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate, with_round
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
@@ -587,7 +588,7 @@ def test_learner_that_is_listed_is_told_of_once() -> None:
 
 def test_even_number_of_voters_keeps_its_former_code() -> None:
     """Scripts look for it."""
-    listed: Any = doctor_document(diagnose(all_with(**members(*LEARNER))))["findings"]
+    listed: Any = DoctorDocument.of(diagnose(all_with(**members(*LEARNER)))).to_dict()["findings"]
 
     assert {each["code"]: each.get("same_as") for each in listed}["etcd.member_count"] == "quorum.even_voters"
 

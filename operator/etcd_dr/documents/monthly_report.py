@@ -1,0 +1,318 @@
+"""The JSON file of a monthly backup report, and the output of `etcd-dr report`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Self
+
+from etcd_dr.documents.base import Duration, JsonDocument, Number, Seconds, Timestamp
+from etcd_dr.documents.readiness import Ratio
+from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis, RtoStatus
+from etcd_dr.domain.readiness.report import (
+    PURPOSE,
+    Answer,
+    Day,
+    Drill,
+    MonthlyReport,
+    OddSnapshot,
+    Removals,
+    ReportOrigin,
+    ReportSigner,
+)
+from etcd_dr.domain.readiness.rpo_history import Stretch
+from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.errors import EtcdDrError
+
+
+class RemovalCountDocument(JsonDocument):
+    """The number of snapshots that were deleted by the same party for the same reason."""
+
+    by: str
+    reason: str
+    count: int
+
+    @classmethod
+    def of(cls, removals: Removals) -> Self:
+        return cls(by=removals.by, reason=removals.reason, count=removals.count)
+
+
+class ExcludedSnapshotDocument(JsonDocument):
+    """A snapshot that does not count as a usable backup, with the reason."""
+
+    snapshot_id: str
+    text: str
+
+    @classmethod
+    def of(cls, snapshot: OddSnapshot) -> Self:
+        return cls(snapshot_id=snapshot.snapshot_id, text=snapshot.text)
+
+
+class SignerCountDocument(JsonDocument):
+    """The number of snapshots signed by one signer."""
+
+    signer: str
+    count: int
+
+
+class PlatformCountDocument(JsonDocument):
+    """The number of snapshots from one platform or backup tool."""
+
+    platform: str
+    count: int
+
+
+class DailySnapshotsDocument(JsonDocument):
+    """The number of snapshots taken on one day, and how many of them are verified."""
+
+    begin: Timestamp
+    taken: int
+    proven: int
+
+    @classmethod
+    def of(cls, day: Day) -> Self:
+        return cls(begin=day.begin, taken=day.taken, proven=day.proven)
+
+
+class MonthlySnapshotsDocument(JsonDocument):
+    """Statistics for the snapshots taken during the month."""
+
+    taken: int
+    kept: int
+    encrypted: int
+    removed: list[RemovalCountDocument]
+    proven: int
+    levels: dict[str, int]
+    damaged: list[ExcludedSnapshotDocument]
+    unsigned: list[ExcludedSnapshotDocument]
+    vanished: list[ExcludedSnapshotDocument]
+    unreadable: list[ExcludedSnapshotDocument]
+    signers: list[SignerCountDocument]
+    sources: list[PlatformCountDocument]
+    days: list[DailySnapshotsDocument]
+
+    @classmethod
+    def of(cls, report: MonthlyReport) -> Self:
+        return cls(
+            taken=report.taken,
+            kept=report.kept,
+            encrypted=report.encrypted,
+            removed=[RemovalCountDocument.of(removals) for removals in report.removed],
+            proven=report.proven,
+            levels=dict(report.levels),
+            damaged=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.damaged],
+            unsigned=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.unsigned],
+            vanished=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.vanished],
+            unreadable=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.unreadable],
+            signers=[SignerCountDocument(signer=name, count=count) for name, count in report.signers.items()],
+            sources=[PlatformCountDocument(platform=name, count=count) for name, count in report.made_by_tools.items()],
+            days=[DailySnapshotsDocument.of(day) for day in report.days],
+        )
+
+
+class MonthlyDrillDocument(JsonDocument):
+    """A restore drill that ran during the month."""
+
+    at: Timestamp
+    snapshot: str
+    result: ProofResult
+    rto_seconds: Seconds | None
+    objective_seconds: Seconds | None
+    detail: str
+
+    @classmethod
+    def of(cls, drill: Drill) -> Self:
+        return cls(
+            at=drill.at,
+            snapshot=drill.snapshot_id,
+            result=drill.result,
+            rto_seconds=drill.seconds,
+            objective_seconds=drill.objective_seconds,
+            detail=drill.detail,
+        )
+
+
+class CoverageGapDocument(JsonDocument):
+    """An interval in which backup coverage was insufficient or is unknown."""
+
+    begin: Timestamp
+    end: Timestamp | None
+    seconds: Duration
+    loss_seconds: Duration | None
+
+    @classmethod
+    def of(cls, gap: Stretch) -> Self:
+        return cls(begin=gap.begin, end=gap.ended_at, seconds=gap.length, loss_seconds=gap.loss)
+
+
+class MonthlyRpoDocument(JsonDocument):
+    """Compliance with the recovery point objective (RPO) during the month."""
+
+    objective_seconds: Duration | None
+    gap_limit_seconds: Duration
+    kept_share: Ratio | None
+    kept_share_wanted: Number | None
+    kept_seconds: Duration | None
+    missed_seconds: Duration | None
+    unknown_seconds: Duration | None
+    worst_seconds: Duration | None
+    gaps: list[CoverageGapDocument]
+    unknown: list[CoverageGapDocument]
+
+    @classmethod
+    def of(cls, report: MonthlyReport) -> Self:
+        history = report.history
+        return cls(
+            objective_seconds=report.terms.objectives.rpo,
+            gap_limit_seconds=report.terms.gap_limit,
+            kept_share=None if history is None else history.share,
+            kept_share_wanted=report.terms.share_wanted,
+            kept_seconds=None if history is None else history.kept,
+            missed_seconds=None if history is None else history.missed,
+            unknown_seconds=None if history is None else history.unknown,
+            worst_seconds=None if history is None else history.worst,
+            gaps=[CoverageGapDocument.of(gap) for gap in report.gaps],
+            unknown=[CoverageGapDocument.of(gap) for gap in report.unknown],
+        )
+
+
+class MonthlyRtoDocument(JsonDocument):
+    """The status of the recovery time objective (RTO) at the end of the reporting period."""
+
+    objective_seconds: Duration | None
+    status: ObjectiveStatus | None
+    """None if the RTO was not evaluated because the recovery time could not be estimated."""
+    expected_seconds: Duration | None
+    basis: RtoBasis | None
+
+    @classmethod
+    def of(cls, rto: RtoStatus) -> Self:
+        return cls(
+            objective_seconds=rto.objective,
+            status=rto.status if rto.basis else None,
+            expected_seconds=rto.expected,
+            basis=rto.basis,
+        )
+
+
+class ReportOriginDocument(JsonDocument):
+    """Metadata about when and how a report was created."""
+
+    at: Timestamp
+    by: str
+    tool_version: str
+    store: str
+    retention: str
+    snapshots_by: tuple[str, ...]
+
+    @classmethod
+    def of(cls, origin: ReportOrigin, report: MonthlyReport) -> Self:
+        return cls(
+            at=report.made_at,
+            by=origin.made_by,
+            tool_version=origin.tool_version,
+            store=origin.store,
+            retention=origin.retention,
+            snapshots_by=report.tool_versions,
+        )
+
+
+class ReportSignerDocument(JsonDocument):
+    """The name and public key of a report's signer."""
+
+    name: str
+    key: str
+    fingerprint: str
+
+    @classmethod
+    def of(cls, signer: ReportSigner) -> Self:
+        return cls(name=signer.name, key=signer.key, fingerprint=signer.fingerprint)
+
+
+class ReportFileSignerDocument(ReportSignerDocument):
+    """The signer as listed in the report file, including the SSH signature namespace."""
+
+    namespace: str = PURPOSE
+
+
+class MonthlyReportDocument(JsonDocument):
+    """The JSON file of one cluster's monthly report."""
+
+    version: int = 1
+    cluster: str
+    month: str
+    time_zone: str
+    since: Timestamp | None
+    until: Timestamp
+    is_over: bool
+    answer: Answer
+    summary: str
+    remarks: tuple[str, ...]
+    snapshots: MonthlySnapshotsDocument
+    drills: list[MonthlyDrillDocument]
+    last_good_drill_at: Timestamp | None
+    rpo: MonthlyRpoDocument
+    rto: MonthlyRtoDocument
+    etcd_versions: tuple[str, ...]
+    made: ReportOriginDocument
+    signer: ReportFileSignerDocument | None
+
+    @classmethod
+    def of(cls, report: MonthlyReport, origin: ReportOrigin) -> Self:
+        return cls(
+            cluster=report.cluster,
+            month=str(report.month),
+            time_zone=report.month.time_zone,
+            since=report.since,
+            until=report.until,
+            is_over=report.until == report.month.end,
+            answer=report.answer,
+            summary=report.summary,
+            remarks=report.remarks,
+            snapshots=MonthlySnapshotsDocument.of(report),
+            drills=[MonthlyDrillDocument.of(drill) for drill in report.drills],
+            last_good_drill_at=report.last_good_drill_at,
+            rpo=MonthlyRpoDocument.of(report),
+            rto=MonthlyRtoDocument.of(report.rto),
+            etcd_versions=report.etcd_versions,
+            made=ReportOriginDocument.of(origin, report),
+            signer=None if origin.signer is None else ReportFileSignerDocument.of(origin.signer),
+        )
+
+
+class WrittenReportDocument(JsonDocument):
+    """A report's verdict and the files that the report was written to."""
+
+    cluster: str
+    answer: Answer
+    summary: str
+    files: list[str]
+
+    @classmethod
+    def of(cls, report: MonthlyReport, files: Sequence[Path]) -> Self:
+        return cls(
+            cluster=report.cluster, answer=report.answer, summary=report.summary, files=[str(file) for file in files]
+        )
+
+
+class FailedReportDocument(JsonDocument):
+    """The error that prevented a cluster's report from being created."""
+
+    cluster: str
+    code: str
+    message: str
+    next_step: str
+
+    @classmethod
+    def of(cls, cluster: str, error: EtcdDrError) -> Self:
+        return cls(cluster=cluster, code=error.code, message=str(error), next_step=error.next_step)
+
+
+class ReportRunDocument(JsonDocument):
+    """The output of `etcd-dr report`."""
+
+    month: str
+    directory: str
+    signer: ReportSignerDocument | None
+    reports: list[WrittenReportDocument]
+    refused: list[FailedReportDocument]

@@ -1,0 +1,220 @@
+"""The responses of the status page's JSON API. See docs/reference/status-api.md."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from etcd_dr.documents.base import Duration, JsonDocument, Timestamp
+from etcd_dr.documents.changes import CoveredRangeDocument, TimeRangeDocument
+from etcd_dr.documents.common import FailureDocument
+from etcd_dr.documents.health import HealthDocument
+from etcd_dr.documents.readiness import ReadinessDocument
+from etcd_dr.documents.records import UsageRowDocument, VerificationDocument
+from etcd_dr.documents.snapshots import SnapshotDocument
+from etcd_dr.documents.upgrades import UpgradeOutlookDocument
+from etcd_dr.domain.changes.recording import KnownChanges
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.domain.objects.inventory import Vanished
+from etcd_dr.domain.readiness.verdict import Recoverable
+from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
+from etcd_dr.domain.snapshots.proof import Proof
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.tripwire import undo_command
+from etcd_dr.domain.usage import UsageTable
+
+
+class ApiErrorDocument(JsonDocument):
+    """The body of an error response."""
+
+    error: FailureDocument
+
+
+class ClusterSummaryDocument(JsonDocument):
+    """One cluster's entry in the list of clusters."""
+
+    cluster: str
+    recoverable: Recoverable
+    summary: str
+    as_of: Timestamp | None
+    quorum: QuorumVerdict | None
+    severity: Severity | None
+
+
+class ClusterListDocument(JsonDocument):
+    """The response to `GET /api/v1/clusters`. Clusters are listed in configuration order."""
+
+    version: int = 1
+    at: Timestamp
+    clusters: list[ClusterSummaryDocument]
+
+
+class ScheduleStatusDocument(JsonDocument):
+    """A cluster's snapshot schedule and its number of consecutive failures."""
+
+    longest_gap_seconds: Duration | None
+    next_start_at: Timestamp | None
+    failures: int
+    last_failure: FailureDocument | None
+
+
+class StoreStatusDocument(JsonDocument):
+    """The status of a cluster's snapshot store."""
+
+    name: str
+    read_at: Timestamp | None
+    failure: FailureDocument | None
+    put_if_absent: bool | None
+
+
+class RecordingStatusDocument(JsonDocument):
+    """The status of continuous recording, and the periods that the change log covers."""
+
+    enabled: bool
+    recorded_here: bool
+    as_of: Timestamp
+    covered_until: Timestamp | None
+    revision: int | None
+    age_seconds: Duration | None
+    waiting_bytes: int | None
+    failure: FailureDocument | None
+    covered: list[CoveredRangeDocument]
+    gaps: list[TimeRangeDocument]
+
+    @classmethod
+    def of(cls, changes: KnownChanges) -> Self:
+        return cls(
+            enabled=changes.terms.is_enabled,
+            recorded_here=changes.is_received,
+            as_of=changes.seen_at,
+            covered_until=changes.covered_until,
+            revision=None if changes.newest is None else changes.newest.last_revision,
+            age_seconds=changes.age,
+            waiting_bytes=None if changes.recording is None else changes.recording.waiting_bytes,
+            failure=None if changes.failure is None else FailureDocument.of(changes.failure),
+            covered=[CoveredRangeDocument.of(period) for period in changes.times],
+            gaps=[TimeRangeDocument(since=since, until=until) for since, until in changes.gaps],
+        )
+
+
+class ObservedRecoveryDocument(JsonDocument):
+    """The status of a recovery that the operator found in the store."""
+
+    recovery_id: str
+    state: WatchedState
+    changed_at: Timestamp
+    begun_at: Timestamp | None
+    by: str
+    step: str
+    detail: str
+    next_step: str
+
+    @classmethod
+    def of(cls, recovery: WatchedRecovery) -> Self:
+        return cls(
+            recovery_id=recovery.recovery_id,
+            state=recovery.state,
+            changed_at=recovery.changed_at,
+            begun_at=recovery.begun_at,
+            by=recovery.by,
+            step=recovery.step,
+            detail=recovery.detail,
+            next_step=recovery.next_step,
+        )
+
+
+class NamespaceDeletionsDocument(JsonDocument):
+    """The number of objects of each kind that were deleted from one namespace."""
+
+    namespace: str | None
+    is_gone: bool
+    kinds: dict[str, int]
+    etcd_prefix: str
+    next_step: str
+
+    @classmethod
+    def of(cls, deletions: Vanished, *, is_shared_etcd: bool) -> Self:
+        return cls(
+            namespace=deletions.namespace or None,
+            is_gone=deletions.is_gone,
+            kinds=dict(deletions.kinds),
+            etcd_prefix=deletions.prefix,
+            next_step=undo_command(deletions.namespace, prefix=deletions.prefix if is_shared_etcd else ""),
+        )
+
+
+class RecentDeletionsDocument(JsonDocument):
+    """The Kubernetes objects that were deleted between the operator's last two snapshots."""
+
+    since: Timestamp
+    until: Timestamp
+    namespaces: list[NamespaceDeletionsDocument]
+    namespace_count: int
+
+
+class LatestUsageDocument(JsonDocument):
+    """The breakdown of database usage in the newest snapshot."""
+
+    snapshot_id: str
+    rows: list[UsageRowDocument]
+    total: UsageRowDocument
+    free_bytes: int
+    has_names: bool
+
+    @classmethod
+    def of(cls, usage: UsageTable, snapshot: Snapshot) -> Self:
+        return cls(
+            snapshot_id=str(snapshot.id),
+            rows=[UsageRowDocument.of(row) for row in usage.rows],
+            total=UsageRowDocument.of(usage.total),
+            free_bytes=usage.free_bytes,
+            has_names=usage.has_names,
+        )
+
+
+class ClusterDrillDocument(JsonDocument):
+    """The result of a snapshot's latest restore drill."""
+
+    snapshot_id: str
+    proof: VerificationDocument
+
+    @classmethod
+    def of(cls, snapshot: Snapshot, verification: Proof) -> Self:
+        return cls(snapshot_id=str(snapshot.id), proof=VerificationDocument.of(verification))
+
+
+class ReplicaStatusDocument(JsonDocument):
+    """The leader election status of the operator replica that served the request."""
+
+    mode: str
+    name: str | None
+    leads: bool | None
+    holder: str | None
+    term: int | None
+    silence: str | None
+
+
+class ClusterDetailDocument(JsonDocument):
+    """The response to `GET /api/v1/clusters/NAME`. Snapshots and drills are listed newest first."""
+
+    version: int = 1
+    at: Timestamp
+    cluster: str
+    recoverable: Recoverable
+    summary: str
+    as_of: Timestamp | None
+    quorum: QuorumVerdict | None
+    severity: Severity | None
+    readiness: ReadinessDocument
+    health: HealthDocument | None
+    next_version: UpgradeOutlookDocument | None
+    schedule: ScheduleStatusDocument
+    store: StoreStatusDocument
+    changes: RecordingStatusDocument | None
+    recovery: ObservedRecoveryDocument | None
+    vanished: RecentDeletionsDocument | None
+    usage: LatestUsageDocument | None
+    snapshots: list[SnapshotDocument]
+    unsigned: list[SnapshotDocument]
+    drills: list[ClusterDrillDocument]
+    replicas: ReplicaStatusDocument

@@ -1,0 +1,243 @@
+"""The JSON output of the `etcd-dr upgrade` commands."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
+from etcd_dr.documents.common import FindingDocument
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.upgrade_survey import KeptSnapshot, SurveyedMember
+from etcd_dr.domain.nodes.releases import ComingEtcd, minor_text
+from etcd_dr.domain.upgrades.rehearsal import Rehearsal, RehearsalStep
+from etcd_dr.domain.upgrades.report import OutlookVerdict, UncheckedUpgradeItem, UpgradeReport
+from etcd_dr.domain.upgrades.standing import MemberVersions, Stage, StandingReport, Way, WayName, format_member
+
+
+class UpgradeTargetDocument(JsonDocument):
+    """The etcd version to upgrade to, and the platform release that ships it."""
+
+    etcd: str
+    brought_by: str | None
+
+    @classmethod
+    def of(cls, target: ComingEtcd) -> Self:
+        return cls(etcd=str(target), brought_by=target.brought_by or None)
+
+
+class UpgradeMemberDocument(JsonDocument):
+    """A member that an upgrade check inspected."""
+
+    member: str
+    id: EtcdId | None
+    version: str | None
+    program: str | None
+    seen: list[str]
+
+    @classmethod
+    def of(cls, member: SurveyedMember) -> Self:
+        return cls(
+            member=member.label,
+            id=member.member_id,
+            version=None if member.running is None else str(member.running),
+            program=member.program or None,
+            seen=member.seen,
+        )
+
+
+class UncheckedItemDocument(JsonDocument):
+    """An item that an upgrade check could not inspect."""
+
+    member: str | None
+    what: str
+    reason: str
+
+    @classmethod
+    def of(cls, item: UncheckedUpgradeItem) -> Self:
+        return cls(member=item.member or None, what=item.subject, reason=item.reason)
+
+
+class UpgradeCheckSnapshotDocument(JsonDocument):
+    """The rollback snapshot in the output of `etcd-dr upgrade check`."""
+
+    snapshot: str
+    taken_at: ExactTimestamp
+    etcd: str
+
+    @classmethod
+    def of(cls, snapshot: KeptSnapshot) -> Self:
+        return cls(snapshot=snapshot.id, taken_at=snapshot.taken_at, etcd=str(snapshot.version))
+
+
+class UpgradeCheckDocument(JsonDocument):
+    """The output of `etcd-dr upgrade check`."""
+
+    version: int = 1
+    cluster: str
+    severity: Severity
+    exit_status: int
+    summary: str
+    running: str
+    coming: UpgradeTargetDocument
+    members: list[UpgradeMemberDocument]
+    findings: list[FindingDocument]
+    not_looked_at: list[UncheckedItemDocument]
+    way_back: UpgradeCheckSnapshotDocument | None
+    duration_seconds: Seconds
+
+    @classmethod
+    def of(cls, report: UpgradeReport) -> Self:
+        survey = report.survey
+        return cls(
+            cluster=report.cluster,
+            severity=report.severity,
+            exit_status=report.exit_status,
+            summary=report.summary,
+            running=survey.runs,
+            coming=UpgradeTargetDocument.of(survey.coming),
+            members=[UpgradeMemberDocument.of(member) for member in survey.members],
+            findings=[FindingDocument.of(finding) for finding in report.findings],
+            not_looked_at=[UncheckedItemDocument.of(item) for item in report.unseen],
+            way_back=None if survey.kept is None else UpgradeCheckSnapshotDocument.of(survey.kept),
+            duration_seconds=report.seconds,
+        )
+
+
+class UpgradeOutlookDocument(JsonDocument):
+    """A cluster's readiness for the next minor version of etcd, as reported by the status API."""
+
+    etcd: str
+    verdict: OutlookVerdict
+    next_step: str
+    running: str
+    findings: list[FindingDocument]
+    not_looked_at: list[UncheckedItemDocument]
+
+    @classmethod
+    def of(cls, outlook: UpgradeReport) -> Self:
+        return cls(
+            etcd=outlook.minor,
+            verdict=outlook.verdict,
+            next_step=outlook.next_step,
+            running=outlook.survey.runs,
+            findings=[FindingDocument.of(finding) for finding in outlook.findings],
+            not_looked_at=[UncheckedItemDocument.of(item) for item in outlook.unseen],
+        )
+
+
+class RehearsalStepDocument(JsonDocument):
+    """The result of one step of an upgrade rehearsal."""
+
+    name: str
+    passed: bool | None
+    detail: str
+    seconds: Seconds
+
+    @classmethod
+    def of(cls, step: RehearsalStep) -> Self:
+        return cls(name=step.name, passed=step.passed, detail=step.detail, seconds=step.seconds)
+
+
+class UpgradeRehearsalDocument(JsonDocument):
+    """The output of `etcd-dr upgrade rehearse`."""
+
+    version: int = 1
+    cluster: str
+    passed: bool | None
+    summary: str
+    source: str
+    release: str
+    steps: list[RehearsalStepDocument]
+    replaced_settings: tuple[str, ...]
+    warnings: tuple[str, ...]
+    does_not_prove: str | None
+
+    @classmethod
+    def of(cls, rehearsal: Rehearsal) -> Self:
+        return cls(
+            cluster=rehearsal.cluster,
+            passed=rehearsal.passed,
+            summary=rehearsal.summary,
+            source=rehearsal.source,
+            release=rehearsal.release,
+            steps=[RehearsalStepDocument.of(step) for step in rehearsal.steps],
+            replaced_settings=rehearsal.replaced,
+            warnings=rehearsal.warnings,
+            does_not_prove=rehearsal.proves_not or None,
+        )
+
+
+class MemberVersionsDocument(JsonDocument):
+    """The server, cluster and storage versions that a member reports."""
+
+    member: str
+    version: str | None
+    cluster_version: str | None
+    storage_version: str | None
+
+    @classmethod
+    def of(cls, member: MemberVersions) -> Self:
+        return cls(
+            member=member.label,
+            version=None if member.server is None else str(member.server),
+            cluster_version=None if member.cluster is None else minor_text(member.cluster),
+            storage_version=None if member.storage is None else minor_text(member.storage),
+        )
+
+
+class UpgradeStatusSnapshotDocument(JsonDocument):
+    """The rollback snapshot in the output of `etcd-dr upgrade status` and `etcd-dr upgrade back`."""
+
+    id: str
+    taken_at: ExactTimestamp
+    etcd: str
+
+    @classmethod
+    def of(cls, snapshot: KeptSnapshot) -> Self:
+        return cls(id=snapshot.id, taken_at=snapshot.taken_at, etcd=str(snapshot.version))
+
+
+class RollbackPathDocument(JsonDocument):
+    """A procedure for rolling back an upgrade, and whether it is available."""
+
+    name: WayName
+    is_open: bool
+    loses: str
+    reason: str
+    steps: tuple[str, ...]
+
+    @classmethod
+    def of(cls, path: Way) -> Self:
+        return cls(name=path.name, is_open=path.is_open, loses=path.loses, reason=path.why, steps=path.steps)
+
+
+class UpgradeStatusDocument(JsonDocument):
+    """The output of `etcd-dr upgrade status` and `etcd-dr upgrade back`."""
+
+    version: int = 1
+    cluster: str
+    stage: Stage
+    summary: str
+    next_step: str
+    cluster_version: str | None
+    members: list[MemberVersionsDocument]
+    returned_members: dict[str, list[str]]
+    back_to: str | None
+    kept_snapshot: UpgradeStatusSnapshotDocument | None
+    ways: list[RollbackPathDocument]
+
+    @classmethod
+    def of(cls, report: StandingReport) -> Self:
+        progress = report.progress
+        return cls(
+            cluster=report.cluster,
+            stage=progress.stage,
+            summary=report.advice.said,
+            next_step=report.advice.next_step,
+            cluster_version=None if progress.cluster is None else minor_text(progress.cluster),
+            members=[MemberVersionsDocument.of(member) for member in progress.members],
+            returned_members={label: list(map(format_member, members)) for label, members in report.returned.items()},
+            back_to=None if report.target is None else minor_text(report.target),
+            kept_snapshot=None if report.kept is None else UpgradeStatusSnapshotDocument.of(report.kept),
+            ways=[RollbackPathDocument.of(path) for path in report.ways],
+        )

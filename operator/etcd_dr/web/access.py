@@ -1,0 +1,194 @@
+"""Authentication for the status page, by token, session cookie or trusted proxy.
+
+- The token is compared in constant time. Its file is read for every request, so rotation does not require a restart.
+- The session cookie does not contain the token. It is signed with a key derived from the token, so a session is valid
+  on every replica, survives restarts, and becomes invalid when the token changes.
+- A proxy's user header is accepted only from the proxy's addresses. Requests that bypass the proxy need the token.
+- If neither a token nor a proxy is configured, the page listens on loopback and accepts only local host names.
+  Otherwise, another website could read the page by pointing its own domain at 127.0.0.1 (DNS rebinding).
+"""
+
+from __future__ import annotations
+
+import hmac
+import shlex
+from collections.abc import Callable
+from dataclasses import dataclass
+from hashlib import sha256
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+
+from starlette.requests import HTTPConnection
+
+from etcd_dr.config.model import PageSection
+from etcd_dr.domain.text import as_utf8, count
+from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
+
+COOKIE = "etcd-dr-page"
+SESSION_SECONDS = 12 * 3600
+_SHORTEST_TOKEN = 16
+_LONGEST_TOKEN = 4096
+_LOOPBACK_NAMES = ("localhost", "ip6-localhost")
+
+
+@dataclass(frozen=True, slots=True)
+class Visitor:
+    """An authorized user of the status page.
+
+    `name` is set if a proxy authenticated the user. `has_session` is true if the user signed in through the login form.
+    """
+
+    name: str = ""
+    has_session: bool = False
+
+
+class Access:
+    """Authenticates requests to the status page.
+
+    `now` returns the Unix time in seconds. While the token file is unreadable, all tokens are rejected.
+    `on_token_error` is called once at the start of each such period.
+    """
+
+    def __init__(
+        self, page: PageSection, now: Callable[[], float], *, token_lost: Callable[[ConfigError], object]
+    ) -> None:
+        self.asks_for_token = page.token_file is not None
+        self.is_open = page.token_file is None and page.proxy is None
+        """Whether no authentication is needed, because the page is on loopback."""
+        self._page = page
+        self._now = now
+        self._token_lost = token_lost
+        self._has_token = True
+        self._trusted = [ip_network(text) for text in page.proxy.trusted_addresses] if page.proxy else []
+
+    def is_addressed_to_us(self, host: str) -> bool:
+        """Return whether the Host header is acceptable. A page without authentication accepts only loopback names."""
+        name = host.rpartition(":")[0] if host.rpartition(":")[2].isdecimal() else host
+        name = name.strip("[]").lower()
+        if not self.is_open or name in _LOOPBACK_NAMES:
+            return True
+        try:
+            return ip_address(name).is_loopback
+        except ValueError:
+            return False
+
+    def visitor(self, connection: HTTPConnection) -> Visitor | None:
+        """Return the authenticated visitor, or None if access is denied."""
+        if self.is_open:
+            return Visitor()
+        if (name := self._vouched(connection)) is not None:
+            return Visitor(name)
+        token = self._token()
+        if token is None:
+            return None
+        scheme, _, submitted = connection.headers.get("authorization", "").partition(" ")
+        if scheme.lower() == "bearer" and _same(submitted.strip(), token):
+            return Visitor()
+        cookie = connection.cookies.get(COOKIE, "")
+        return Visitor(has_session=True) if self._is_session(cookie, token) else None
+
+    def session_for(self, said: str) -> str | None:
+        """Return a new session cookie value, or None if the submitted token is incorrect."""
+        token = self._token()
+        if token is None or not _same(said.strip(), token):
+            return None
+        expires_at = str(int(self._now()) + SESSION_SECONDS)
+        return f"{expires_at}.{_seal(expires_at, token)}"
+
+    def is_behind_tls(self, connection: HTTPConnection) -> bool:
+        """Return whether the browser connected over TLS, either directly or through a proxy.
+
+        The X-Forwarded-Proto header does not need to be trusted. A forged value only results in a secure cookie that
+        the browser does not send back.
+        """
+        return "https" in (connection.url.scheme, connection.headers.get("x-forwarded-proto", ""))
+
+    def check(self) -> None:
+        """Raise ConfigError if a token file is configured but unusable."""
+        if self._page.token_file is not None:
+            read_token(self._page.token_file)
+
+    def _vouched(self, connection: HTTPConnection) -> str | None:
+        proxy = self._page.proxy
+        if proxy is None or not self._is_trusted(connection):
+            return None
+        # Reject duplicate headers, because the client may have supplied one of them.
+        names = connection.headers.getlist(proxy.user_header)
+        return names[0][:100] if len(names) == 1 and names[0].strip() else None
+
+    def _is_trusted(self, connection: HTTPConnection) -> bool:
+        if connection.client is None:
+            return False
+        try:
+            address = ip_address(connection.client.host)
+        except ValueError:
+            return False
+        mapped = getattr(address, "ipv4_mapped", None) or address
+        return any(mapped in network for network in self._trusted)
+
+    def _token(self) -> str | None:
+        """Return the current token, or None if no token is configured or the file is unusable."""
+        if self._page.token_file is None:
+            return None
+        try:
+            token = read_token(self._page.token_file)
+        except ConfigError as error:
+            if self._has_token:
+                self._token_lost(error)
+            self._has_token = False
+            return None
+        self._has_token = True
+        return token
+
+    def _is_session(self, cookie: str, token: str) -> bool:
+        expires_at, _, signature = cookie.partition(".")
+        if not (expires_at.isascii() and expires_at.isdecimal() and len(expires_at) <= 12):
+            return False
+        return hmac.compare_digest(signature.encode(), _seal(expires_at, token).encode()) and self._now() < int(
+            expires_at
+        )
+
+
+def read_token(file: Path) -> str:
+    """Read the token from a file. Raises ConfigError if the file is unreadable or the token is invalid or too short."""
+    try:
+        with file.open("rb") as stream:
+            token = as_utf8(stream.read(4 * _LONGEST_TOKEN)).decode().strip()
+    except (OSError, UnicodeDecodeError) as error:
+        reason = getattr(error, "strerror", None) or "not a text file"
+        step = ""
+        if isinstance(error, PermissionError):
+            step = hint(
+                "Make the file readable by this process. To see its permissions, run:",
+                ShellCommand(f"ls -l {shlex.quote(str(file))}"),
+            )
+        raise _unusable(file, f"cannot read the token file: {reason}", step) from error
+    if len(token) > _LONGEST_TOKEN or not (token.isprintable() and token.isascii()):
+        raise _unusable(file, "the token must be a single line of ASCII characters")
+    if len(token) < _SHORTEST_TOKEN:
+        raise _unusable(
+            file,
+            f"the token is too short: it has {count(len(token), 'character')}, and at least {_SHORTEST_TOKEN} are "
+            "required",
+        )
+    return token
+
+
+def _unusable(file: Path, message: str, next_step: str = "") -> ConfigError:
+    return ConfigError(
+        message,
+        subject=f"page.token_file {file}",
+        next_step=next_step
+        or hint("Generate a new token:", ShellCommand(f"openssl rand -hex 32 > {shlex.quote(str(file))}")),
+    )
+
+
+def _same(submitted: str, token: str) -> bool:
+    """Compare two tokens in constant time. Hashing them first also hides their lengths."""
+    return hmac.compare_digest(sha256(submitted.encode()).digest(), sha256(token.encode()).digest())
+
+
+def _seal(expires_at: str, token: str) -> str:
+    key = sha256(b"etcd-dr status page session\0" + token.encode()).digest()
+    return hmac.new(key, expires_at.encode(), sha256).hexdigest()

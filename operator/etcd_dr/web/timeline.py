@@ -1,0 +1,152 @@
+"""Lay out the timeline of restore points on a cluster's status page.
+
+Positions are percentages, so the SVG needs no inline styles. Each verification status has its own lane and shape, so
+the timeline does not rely on color. The change log is a bar above the lanes, and every gap in it is a hollow box.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from etcd_dr.domain.changes.recording import KnownChanges
+from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import long_duration
+from etcd_dr.domain.text import moment as moment_words
+from etcd_dr.web.rendering import Bar, label
+
+RANGES: dict[str, timedelta | None] = {
+    "24h": timedelta(hours=24),
+    "7d": timedelta(days=7),
+    "30d": timedelta(days=30),
+    "all": None,
+}
+_MOST_MARKS = 500  # Only the newest marks are drawn.
+_ENOUGH = 12
+_STEPS = (
+    *(timedelta(minutes=minutes) for minutes in (5, 15, 30)),
+    *(timedelta(hours=hours) for hours in (1, 3, 6, 12)),
+    *(timedelta(days=days) for days in (1, 2, 7, 14, 30, 90, 365)),
+)
+_MOST_TICKS = 6
+_LEAST_WIDTH = 1.2
+"""The minimum width of a bar, which keeps an interval of a few seconds visible."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """A labeled point on the timeline. `x` is a percentage of the width, and 100 is the current time."""
+
+    x: float
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class TimelineLane:
+    """One row of the timeline. `kind` determines the row's label and the shape of its marks."""
+
+    kind: str
+    marks: tuple[Mark, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Timeline:
+    """A timeline of a cluster's snapshots and change log.
+
+    `hidden` is the number of snapshots that are older than the displayed range. `bars` lists the periods that the
+    change log covers and then its gaps, so that the gaps are drawn on top.
+    """
+
+    range_name: str
+    lanes: tuple[TimelineLane, ...]
+    ticks: tuple[Mark, ...]
+    hidden: int
+    bars: tuple[Bar, ...] = ()
+
+
+def _default_range(snapshots: Sequence[Snapshot], now: datetime) -> str:
+    required = min(_ENOUGH, len(snapshots))
+    for name, length in RANGES.items():
+        if length and sum(now - snapshot.taken_at <= length for snapshot in snapshots) >= required:
+            return name
+    return "all"
+
+
+def timeline_of(
+    snapshots: Sequence[Snapshot], *, now: datetime, range_name: str, changes: KnownChanges | None = None
+) -> Timeline:
+    """Build the timeline. If `range_name` is not recognized, use the shortest range that has enough snapshots."""
+    if range_name not in RANGES:
+        range_name = _default_range(snapshots, now)
+    length = RANGES[range_name]
+    oldest = min((snapshot.taken_at for snapshot in snapshots), default=now)
+    range_start = now - length if length is not None else min(oldest, now - timedelta(hours=1))
+    span = (now - range_start).total_seconds()
+    shown = [snapshot for snapshot in snapshots if range_start <= snapshot.taken_at]
+
+    def mark(timestamp: datetime, text: str) -> Mark:
+        return Mark(round(min(100.0, max(0.0, 100 * (timestamp - range_start).total_seconds() / span)), 2), text)
+
+    lanes = []
+    for kind in [*reversed([level.value for level in ProofLevel]), "unproven", "damaged", "unsigned"]:
+        marks = tuple(mark(snapshot.taken_at, _title(snapshot)) for snapshot in shown if kind_of(snapshot) == kind)[
+            -_MOST_MARKS:
+        ]
+        if marks or kind in ("restorable", "consistent", "intact"):
+            lanes.append(TimelineLane(kind, marks))
+    ticks = tuple(mark(timestamp, text) for timestamp, text in _ticks(range_start, now))
+    return Timeline(
+        range_name, tuple(lanes), ticks, len(snapshots) - len(shown), tuple(_bars(changes, range_start, now))
+    )
+
+
+def _bars(changes: KnownChanges | None, range_start: datetime, now: datetime) -> Iterator[Bar]:
+    if changes is None:
+        return
+    span = now - range_start
+    covered = [("covered", period.since, period.until, "point-in-time recovery available") for period in changes.times]
+    gaps = [
+        ("gap", start, end, f"change log gap of {long_duration(end - start)} (only snapshots are available)")
+        for start, end in changes.gaps
+    ]
+    for kind, since, until, description in (*covered, *gaps):
+        start = max(since, range_start)
+        end = min(until, now)
+        if start < end:
+            width = max(100 * ((end - start) / span), _LEAST_WIDTH)
+            x = min(100 * ((start - range_start) / span), 100 - width)
+            yield Bar(
+                round(x, 2), round(width, 2), kind, f"{description} from {moment_words(since)} to {moment_words(until)}"
+            )
+
+
+def _title(snapshot: Snapshot) -> str:
+    taken_at = snapshot.taken_at.astimezone(UTC)
+    return f"{taken_at:%Y-%m-%d %H:%M:%S} UTC, revision {snapshot.summary.revision}, {label(kind_of(snapshot))}"
+
+
+def _ticks(range_start: datetime, now: datetime) -> list[tuple[datetime, str]]:
+    """Return about six axis ticks at round times, as (timestamp, label) pairs."""
+    span = now - range_start
+    step = next((interval for interval in _STEPS if span / interval <= _MOST_TICKS), _STEPS[-1])
+    midnight = range_start.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
+    first = midnight + step * (1 + (range_start - midnight) // step)
+    if step < timedelta(days=1):
+        time_format = "%H:%M"
+    elif step < timedelta(days=365):
+        time_format = "%d %b"
+    else:
+        time_format = "%Y"
+    timestamps = [first + step * number for number in range(_MOST_TICKS + 1)]
+    return [(timestamp, timestamp.strftime(time_format)) for timestamp in timestamps if timestamp < now - span * 0.04]
+
+
+def kind_of(snapshot: Snapshot) -> str:
+    """Return the snapshot's timeline lane: `unsigned`, `damaged`, `unproven` or its verification level."""
+    if not snapshot.vouching.is_enough:
+        return "unsigned"
+    if snapshot.is_damaged:
+        return "damaged"
+    return snapshot.level.value if snapshot.level else "unproven"
