@@ -352,3 +352,18 @@ def _container(data_dir: Path) -> Iterator[None]:
         assert process.stdout is not None
         assert process.stdout.readline() == b"serves\n"
         yield  # it ends with its input
+
+
+def test_local_install_copies_the_data_if_hard_links_fail(tmp_path: Path, etcd: Path, built: Path) -> None:
+    """Hard links fail if the source is on another file system."""
+    cp = tmp_path / "bin" / "cp"
+    cp.parent.mkdir()
+    cp.write_text(f'#!/bin/sh\n[ "$1" != -al ] && exec {shutil.which("cp")} "$@"\n')
+    cp.chmod(0o755)
+    shell = FarShell("env", f"PATH={cp.parent}:{os.environ['PATH']}", "sh")
+    shell.is_here = True
+
+    shell.directory(etcd).put(built)
+
+    assert (etcd / DB).read_text() == "new"
+    assert not (etcd / DB).samefile(built / DB)

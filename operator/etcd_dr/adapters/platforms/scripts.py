@@ -287,8 +287,9 @@ COPY_HERE = (
     _PLACES
     + _OWN_PARTIAL
     + """\
-copy() { rm -rf -- "$partial"; cp -a "$@" -- "$7" "$partial"; }
-cp -al -- "$7" "$partial" 2>/dev/null || copy --reflink=auto 2>/dev/null || copy
+source=$7
+copy() { rm -rf -- "$partial"; cp -a "$@" -- "$source" "$partial"; }
+cp -al -- "$source" "$partial" 2>/dev/null || copy --reflink=auto 2>/dev/null || copy
 """
     + _COMMIT
 )
