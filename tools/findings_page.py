@@ -39,7 +39,7 @@ _RELEASES = """# etcd versions in Kubernetes, Talos, k3s and RKE2
 `etcd-dr upgrade check --to 1.34` uses this table to find the target etcd version. See
 [Upgrade etcd](../how-to/upgrade-etcd.md).
 
-<!-- Generated from domain/nodes/releases.py by `python -m tools.findings_page`. -->
+<!-- Generated from domain/nodes/bundled_etcd.py by `python -m tools.findings_page`. -->
 """
 
 

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_dr.adapters.signatures import SshSignature, from_armor
+from etcd_dr.adapters.sshsig import SshSignature, from_armor
 
 from .bill_of_materials import write_bill
 from .chart_renderings import render

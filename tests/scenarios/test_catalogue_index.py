@@ -271,3 +271,17 @@ def test_damaged_block_is_reported(damage) -> None:
         IndexBlock(block.sizes, damage, subject="index")
     with pytest.raises(ManifestInvalid, match="a block is damaged"):
         damaged_records.snapshot(0, original.vouching).records.load()
+
+
+@pytest.mark.parametrize("edit", [{"reason": "\ud800"}, {"duration_seconds": float("inf")}], ids=["surrogate", "inf"])
+def test_manifest_that_is_not_strict_json_is_read_from_the_store(world: Indexed, edit) -> None:
+    world.become(None)
+    world.commit()
+    manifest = json.loads(world.store.body(world.manifest(3)))
+    world.store.plant(world.manifest(3), json.dumps(manifest | edit).encode())
+
+    update_index(world.archive)
+
+    catalogue, manifests_read = world.read()
+    assert len(catalogue.snapshots) == 30
+    assert manifests_read == 9

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import NoEvents
 from etcd_dr.adapters.local_files import read_named
-from etcd_dr.adapters.sshsig import SshSignature, armored, from_armor
+from etcd_dr.adapters.sshsig import SshSignature, armored
 from etcd_dr.domain.signatures import (
     KEY_TYPES,
     NAMESPACE,
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from etcd_dr.adapters.signing_key import SigningKey
     from etcd_dr.config.model import TrustSection
 
-__all__ = ["SshSignature", "from_armor"]  # for tools/release.py
 
 _ALLOWED = re.compile(
     rf"(?P<names>\S+)\s+(?:(?P<options>.*\S)\s+)?(?P<key>(?:{'|'.join(map(re.escape, KEY_TYPES))})\s+\S+)"

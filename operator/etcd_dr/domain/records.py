@@ -8,6 +8,8 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Hashable
+from functools import lru_cache
 from typing import Any, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, ValidationError
@@ -16,7 +18,9 @@ from etcd_dr.domain.validation_messages import mistakes
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.hints import ShellCommand, hint
 
-_NOT_OURS = "If another program writes to this prefix, configure a separate prefix for etcd-dr (store.prefix)."
+_FOREIGN_RECORD_HINT = (
+    "If another program writes to this prefix, configure a separate prefix for etcd-dr (store.prefix)."
+)
 
 
 class StoredRecord(BaseModel):
@@ -34,6 +38,15 @@ class StoredRecord(BaseModel):
 Record = TypeVar("Record", bound=StoredRecord)
 
 
+@lru_cache(maxsize=16)
+def share_if_equal(value: Hashable) -> Hashable:
+    """Return an equal value that was parsed recently, or else `value` itself.
+
+    Consecutive manifests repeat their lists of members and files. This validator keeps only one copy in memory.
+    """
+    return value
+
+
 def canonical_json(record: BaseModel) -> bytes:
     """Return the record as UTF-8 JSON with sorted keys and no insignificant whitespace."""
     document = record.model_dump(mode="json")
@@ -41,9 +54,9 @@ def canonical_json(record: BaseModel) -> bytes:
 
 
 def parse_record(kind: type[Record], body: bytes, *, subject: str) -> Record:
-    """Return the record of version 1 in `body`; `subject` names the object for errors.
+    """Parse a version 1 record. `subject` identifies the stored object in error messages.
 
-    Raises ManifestVersionUnknown for a newer format and ManifestInvalid for anything else that does not parse.
+    Raises ManifestVersionUnknown for a newer format and ManifestInvalid for any other invalid content.
     """
     document = parse_versioned(body, subject=subject, known=1)
     try:
@@ -53,14 +66,14 @@ def parse_record(kind: type[Record], body: bytes, *, subject: str) -> Record:
 
 
 def parse_versioned(body: bytes, *, subject: str, known: int) -> dict[str, Any]:
-    """Return the JSON object in `body` once its `version` is `known`. Raises ManifestInvalid and its subclass."""
+    """Parse a JSON object and check its `version` field. Raises ManifestInvalid or ManifestVersionUnknown."""
     try:
         document = json.loads(body)
     except (ValueError, RecursionError) as error:
         raise invalid_record(subject, error) from error
     if not isinstance(document, dict) or not isinstance(document.get("version"), int):
         raise ManifestInvalid(
-            "the record is not a JSON object with a version field", subject=subject, next_step=_NOT_OURS
+            "the record is not a JSON object with a version field", subject=subject, next_step=_FOREIGN_RECORD_HINT
         )
     if document["version"] != known:
         raise ManifestVersionUnknown(
@@ -77,11 +90,11 @@ def parse_versioned(body: bytes, *, subject: str, known: int) -> dict[str, Any]:
 
 
 def invalid_record(subject: str, cause: Exception) -> ManifestInvalid:
-    """Return the error for a stored record that does not parse, with the first reason and no payload."""
+    """Build the error for an invalid record. It reports the first problem and omits the record's content."""
     reason = str(cause)[:200]
     if isinstance(cause, json.JSONDecodeError):
         reason = f"invalid JSON (line {cause.lineno}, column {cause.colno})"
     elif isinstance(cause, ValidationError):
-        place, mistake = next(mistakes(cause))
-        reason = f"{place or 'the record'} {mistake}"
-    return ManifestInvalid(f"cannot parse the record: {reason}", subject=subject, next_step=_NOT_OURS)
+        field, problem = next(mistakes(cause))
+        reason = f"{field or 'the record'} {problem}"
+    return ManifestInvalid(f"cannot parse the record: {reason}", subject=subject, next_step=_FOREIGN_RECORD_HINT)

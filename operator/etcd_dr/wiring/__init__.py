@@ -1,13 +1,10 @@
-"""The composition root: configuration in, adapters and ports for workflows out. It holds no rules.
+"""The composition root, which builds adapters and workflows from the configuration and contains no policy.
 
-- A function imports the libraries of what it puts together, so that a command loads what it uses: listing the
-  snapshots of a directory needs neither gRPC nor boto3.
-- Here is what is reached beside etcd and its nodes: the store, the API of Kubernetes, and receivers of notifications.
-  No call is made yet by what is returned, but for a person's login.
-- `open_store` has one branch for each store type. The contract suite
-  (tests/contract/test_object_store.py) says whether a new one is a store.
-- The operator shares leases and requests in Kubernetes with its own rights. Single objects are read and brought back
-  with a person's own kubeconfig, never with the operator's rights.
+Each function imports the adapter that it builds, so a command loads only the libraries that it uses. This module builds
+the stores, the Kubernetes API clients and the notifiers. Building them sends no requests, except to log a user in.
+
+The operator accesses Leases and custom resources with its service account. Individual Kubernetes objects are always
+read and restored with the user's kubeconfig.
 """
 
 from __future__ import annotations
@@ -35,12 +32,11 @@ if TYPE_CHECKING:
 def open_store(
     section: StoreSection, context: Context, trust: TrustSection | None, *, has_gaps: bool = False
 ) -> ObjectStore:
-    """Return the store, which signs and judges records as `trust` says; no call is made yet, and the caller closes it.
+    """Open a store that signs and verifies records according to `trust`. The caller must close it.
 
-    `has_gaps`: keys of other tools are read that have empty segments (adapters/stores).
-
-    Raises ConfigError for files that cannot be used (CA bundle, credentials, SSE-C key, trusted signers). The module
-    is imported now: listing a directory does not wait for boto3, which takes a quarter of a second and 40 MB."""
+    Set `allow_empty_segments` to read object keys that contain `//`, which other backup tools can write. Raises
+    ConfigError if the CA bundle, credentials, SSE-C key or trusted signers cannot be loaded.
+    """
     store: ObjectStore
     if section.directory is not None:
         from etcd_dr.adapters.stores.directory import DirectoryObjectStore
@@ -68,16 +64,13 @@ def open_store(
 
 
 def open_target_store(target: Target, context: Context) -> ObjectStore:
-    """Return the store of a target. Where another tool keeps the snapshots of its cluster, they appear in it (workflows/watched/store.py).
-
-    No call is made yet, and the caller closes it. Raises as `open_store`.
-    """
+    """Open the target's store, including any external backups. The caller must close it."""
     store = open_store(target.need_store(), context, target.trust)
     return store if target.watched_store is None else with_watched_files(store, target, context)
 
 
 def with_watched_files(store: ObjectStore, target: Target, context: Context) -> WatchedStore:
-    """Return an open store with the files of another tool in it, for the cluster of a target that has some; it closes both."""
+    """Add the target's external backups to an open store. Closing the result also closes `store`."""
     from etcd_dr.workflows.watched.store import WatchedFiles, WatchedStore
 
     section = target.watched_store
@@ -89,7 +82,7 @@ def with_watched_files(store: ObjectStore, target: Target, context: Context) -> 
 
 
 def make_signatures(trust: TrustSection | None, events: EventSink) -> Signatures:
-    """Return what signs and judges records; the own key is read when it is needed. Raises as `open_store` for trusted signers."""
+    """Create the signer and verifier for stored records. The private key is read on first use."""
     if trust is None or (trust.signing_key is None and not trust.is_asked_for):
         return NO_SIGNATURES
     from etcd_dr.adapters.signatures import SshSignatures
@@ -98,12 +91,11 @@ def make_signatures(trust: TrustSection | None, events: EventSink) -> Signatures
 
 
 def layout_of(section: StoreSection, cluster: str) -> ClusterLayout:
-    """Return where this cluster's objects lie in the store."""
     return ClusterLayout(prefix=section.prefix, cluster=cluster)
 
 
 def open_leases(section: KubernetesSection, clusters: Iterable[str]) -> Leases:
-    """Return the leases of the group. Raises ConfigError when nothing says where the API is."""
+    """Create the client for the operator's Leases. Raises ConfigError if no Kubernetes API is configured."""
     from etcd_dr.adapters.kubernetes.login import open_api
     from etcd_dr.adapters.kubernetes.requests import KubernetesLeases
 
@@ -115,7 +107,10 @@ def open_leases(section: KubernetesSection, clusters: Iterable[str]) -> Leases:
 def open_request_api(
     context: Context, *, holder: str, kubeconfig: Path | None, kube_context: str | None, namespace: str | None
 ) -> KubernetesRequestApi:
-    """Return the API of requests; the caller closes it. Raises ConfigError when nothing says where the API is."""
+    """Create the client for etcd-dr's custom resources. The caller must close it.
+
+    Raises ConfigError if no Kubernetes API is configured.
+    """
     from etcd_dr.adapters.kubernetes.login import open_api
     from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
 
@@ -138,22 +133,26 @@ def open_object_server(
     groups: Sequence[str],
     cancellation: Cancellation | None = None,
 ) -> ObjectServer:
-    """Return the API server of a kubeconfig; the caller closes it. Raises ConfigError, and ApiDenied for a failed login.
+    """Create a Kubernetes API client from the user's kubeconfig. The caller must close it.
 
-    `cancellation` ends the waits for a busy server, with Cancelled.
+    `cancellation` interrupts the backoff for a busy server. Raises ConfigError for an invalid kubeconfig, and ApiDenied
+    if the login fails.
     """
     from etcd_dr.adapters.context import CancellablePause
     from etcd_dr.adapters.kubernetes.api import sleep
     from etcd_dr.adapters.kubernetes.login import Impersonation, open_api
     from etcd_dr.adapters.kubernetes.objects import KubernetesObjects
 
-    person = Impersonation(acts_as, tuple(groups)) if acts_as else None
+    impersonation = Impersonation(acts_as, tuple(groups)) if acts_as else None
     pause = CancellablePause(cancellation) if cancellation is not None else sleep
-    return KubernetesObjects(open_api(kubeconfig=kubeconfig, context=context, impersonates=person), pause=pause)
+    return KubernetesObjects(open_api(kubeconfig=kubeconfig, context=context, impersonates=impersonation), pause=pause)
 
 
 def value_opener(encryption_config: Path, on_closed: OnClosed | None = None) -> OpenValue:
-    """Return what opens encrypted values; `on_closed` is told which stay closed, and why. Raises as `read_encryption_config`."""
+    """Return a function that decrypts values with the given EncryptionConfiguration.
+
+    The optional callback is notified of each value that cannot be decrypted.
+    """
     from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 
     return read_encryption_config(encryption_config, on_closed=on_closed).open

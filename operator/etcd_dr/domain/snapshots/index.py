@@ -160,6 +160,17 @@ class CatalogueIndex:
         return cls(head.at, tuple(blocks))
 
 
+def can_be_indexed(records: SnapshotRecords) -> bool:
+    """Return whether the index can store the records unchanged.
+
+    An edited record can contain values that strict JSON does not allow, such as NaN or an unpaired surrogate.
+    """
+    try:
+        return SnapshotRecords.model_validate_json(records.model_dump_json(exclude_unset=True)) == records
+    except ValueError:
+        return False
+
+
 # Both caches are small, so that memory use stays bounded if a caller reads every manifest of a large catalog.
 @lru_cache(maxsize=BLOCK_ENTRIES)
 def _parse_records(block: IndexBlock, row: int) -> SnapshotRecords:

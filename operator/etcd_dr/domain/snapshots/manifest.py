@@ -18,7 +18,7 @@ from etcd_dr.domain.cluster import id_text, parse_id_text
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.surroundings import Expectations
-from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.records import StoredRecord, share_if_equal
 from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 
@@ -148,7 +148,7 @@ class CompanionsFacts(StoredRecord):
     stored_digest: Digest
     stored_size_bytes: NonNegativeInt
     stages: tuple[StageFacts, ...]
-    files: tuple[CompanionEntry, ...]
+    files: Annotated[tuple[CompanionEntry, ...], AfterValidator(share_if_equal)]
     missing: tuple[MissingCompanion, ...] = ()
 
     @property
@@ -322,7 +322,7 @@ class Manifest(StoredRecord):
     """Why the snapshot was taken, such as `scheduled`, `on-demand`, `mass-deletion` or `import`."""
     duration_seconds: float
     source: SourceFacts
-    topology: tuple[TopologyMember, ...]
+    topology: Annotated[tuple[TopologyMember, ...], AfterValidator(share_if_equal)]
     """The Raft members at the time of the snapshot. This list lets a recovery work with only the store."""
     database: DatabaseFacts
     plain_digest: Digest

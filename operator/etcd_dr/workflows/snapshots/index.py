@@ -24,7 +24,14 @@ from functools import cache
 from etcd_dr.domain.layout import DATA_NAME, PIN_NAME
 from etcd_dr.domain.records import Record, canonical_json
 from etcd_dr.domain.signatures import NOT_ASKED, Vouching
-from etcd_dr.domain.snapshots.index import BLOCK_ENTRIES, CatalogueIndex, IndexBlock, IndexEntry, IndexHead
+from etcd_dr.domain.snapshots.index import (
+    BLOCK_ENTRIES,
+    CatalogueIndex,
+    IndexBlock,
+    IndexEntry,
+    IndexHead,
+    can_be_indexed,
+)
 from etcd_dr.domain.snapshots.snapshot import DataPresence, SnapshotRecords
 from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, StoreError, StoreUnreachable
@@ -228,6 +235,8 @@ def _entry(
     if snapshot is None or read.manifest is None:
         return None
     if read.unreadable or read.has_missing_proof or read.unsigned_proofs:
+        return None
+    if not can_be_indexed(snapshot.records.load()):
         return None
     times = (snapshot.summary.finished_at, *(name.at for name, _ in folder.proofs))
     if snapshot.data is not DataPresence.PRESENT or any(is_ahead(at, now=now) for at in times):
