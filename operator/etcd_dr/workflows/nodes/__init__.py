@@ -1,1 +1,1 @@
-"""Control-plane nodes are looked at, read-only, and compared with what a snapshot knows of them."""
+"""Read-only discovery and inspection of control-plane nodes, and their comparison with snapshots."""

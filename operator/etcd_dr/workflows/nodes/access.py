@@ -14,10 +14,10 @@ _NODE_SECONDS = 20.0
 _PARALLEL_NODES = 8
 
 
-def check_node_access(plane: ControlPlane) -> tuple[NodeAccess, ...]:
-    """Log in to every node and read how it starts etcd. Raises Cancelled."""
+def check_node_access(control_plane: ControlPlane) -> tuple[NodeAccess, ...]:
+    """Check that every node accepts a login and has readable etcd launch settings. Raises Cancelled."""
     with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="access") as pool:
-        return tuple(pool.map(_check_node, plane.nodes))
+        return tuple(pool.map(_check_node, control_plane.nodes))
 
 
 def _check_node(node: Node) -> NodeAccess:
@@ -35,13 +35,13 @@ def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
     """Query the Talos API of every node. Raises ConfigError, and EtcdError if the nodes cannot be listed."""
 
     def check(address: str) -> NodeAccess:
-        place = f"Talos API {address}"
+        location = f"Talos API {address}"
         try:
             with closing(fleet.open(address)) as node:
                 node.version(deadline=_NODE_SECONDS)
         except EtcdError as error:
-            return NodeAccess(address, place, Failure.of(error))
-        return NodeAccess(address, place)
+            return NodeAccess(address, location, Failure.of(error))
+        return NodeAccess(address, location)
 
     with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="access") as pool:
         return tuple(pool.map(check, fleet.nodes()))

@@ -1,12 +1,12 @@
-"""Compare a snapshot with the surroundings that it would wake up in, for plans, drills, readiness and kits.
+"""Compare a snapshot with the environment that it would be restored into.
 
-- Each comparison looks at one thing, read-only and with a deadline. What cannot be looked at is left out; what fails
-  in an unforeseen way costs no plan. What a difference means is decided in domain/nodes/surroundings.py.
-- Control-plane nodes are read side by side. One that cannot be reached, and a file that cannot be read, are left out;
-  a file that a node lacks counts as the snapshot's, because a recovery puts it back.
-- What is compared was kept with the snapshot. The companions of older ones are opened, where a key is at hand; so are
-  those with an EncryptionConfiguration, whose keys are compared here and kept nowhere.
-- Private keys are read only where snapshots have them anyway.
+- Comparisons are read-only and have timeouts. A failed comparison is logged and does not prevent planning. The rules
+  that interpret the differences are in `domain/nodes/surroundings.py`.
+- Nodes are read concurrently. Unreachable nodes and unreadable files are skipped. A missing file is treated as matching
+  the snapshot, because a recovery restores it.
+- The expected values come from the snapshot's manifest. If a key is available, companion files are decrypted for older
+  snapshots, and to compare EncryptionConfiguration keys, which are never recorded in a manifest.
+- Private keys are read from the nodes only if snapshots already include them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
@@ -47,18 +46,19 @@ _SECONDS_A_FILE = 15.0
 _PARALLEL_NODES = 8
 
 
-def find_machines(left: KubernetesLeft, control_plane: ControlPlane | None) -> tuple[Machine, ...]:
-    """Return the configured nodes. They are only asked for more than their names where a node seems to be gone.
+def find_machines(kubernetes_state: KubernetesLeft, control_plane: ControlPlane | None) -> tuple[Machine, ...]:
+    """Return the identities of the configured nodes, or an empty tuple if node access is not configured.
 
-    Nothing is returned where there is no way to the nodes.
+    The nodes are contacted for their other names and addresses only if a node in the snapshot matches no configured
+    name.
     """
     if control_plane is None:
         return ()
-    named = tuple(Machine(frozenset({node.name}), was_seen=True) for node in control_plane.nodes)
-    all_known = all(any(machine.is_that(node) for machine in named) for node in left.nodes)
-    if all_known or not named:
-        return named
-    with ThreadPoolExecutor(len(named), thread_name_prefix="machines") as pool:
+    machines = tuple(Machine(frozenset({node.name}), was_seen=True) for node in control_plane.nodes)
+    all_known = all(any(machine.is_that(node) for machine in machines) for node in kubernetes_state.nodes)
+    if all_known or not machines:
+        return machines
+    with ThreadPoolExecutor(len(machines), thread_name_prefix="machines") as pool:
         return tuple(pool.map(_look, control_plane.nodes))
 
 
@@ -75,45 +75,48 @@ def _look(node: SeenNode) -> Machine:
 
 
 def describe_companions(files: Iterable[CompanionFile], context: Context) -> tuple[NodeFiles, ...]:
-    """Return the public parts of companions by their origin. What fails here is logged, and costs no snapshot."""
+    """Return the non-secret metadata of companion files, grouped by node. On any error, log it and return nothing."""
     by_origin: dict[str, dict[str, bytes]] = {}
     for file in files:
         origin, path = parse_name(file.name)
         by_origin.setdefault(origin, {})[path] = file.body
     try:
-        described = [describe_files(origin, found) for origin, found in sorted(by_origin.items())]
-    except Exception as error:  # noqa: BLE001 - see above
+        summaries = [describe_files(origin, bodies) for origin, bodies in sorted(by_origin.items())]
+    except Exception as error:  # noqa: BLE001 - optional metadata must not fail a snapshot
         context.events.emit(
             "companions.not_described", level="warning", reason=f"{type(error).__name__}: {error}"[:200]
         )
         return ()
-    return tuple(each for each in described if each.token_keys or each.authorities or each.flags)
+    return tuple(
+        node_files for node_files in summaries if node_files.token_keys or node_files.authorities or node_files.flags
+    )
 
 
-def compare_nodes(snapshot: Snapshot, surroundings: Surroundings) -> Iterator[Difference]:
-    """Yield where the nodes of today do not fit the snapshot's companions, or each other. Raises Cancelled."""
-    plane = surroundings.control_plane
+def compare_nodes(snapshot: Snapshot, environment: Surroundings) -> Iterator[Difference]:
+    """Yield the differences between the nodes' files and the snapshot's, and among the nodes. Raises Cancelled."""
+    control_plane = environment.control_plane
     manifest = snapshot.manifest
-    if plane is None:
+    if control_plane is None:
         return
     expected = manifest.expects.nodes if manifest.expects is not None else None
-    names = [parse_name(file.name)[1] for file in manifest.companions.files] if manifest.companions else []
-    is_named = any(map(has_usual_name, names)) or any(ENCRYPTS in node.flags for node in expected or ())
-    files = _open(snapshot, surroundings) if expected is None or manifest.key_files or is_named else ()
-    then = describe_companions(files, surroundings.archive.context) if expected is None else expected
-    look = partial(
-        _read_node,
-        then=then,
-        manifests=sorted({_USUAL_MANIFEST, *filter(_starts_api_server, names)}),
-        key_files=sorted({parse_name(file.name)[1] for file in files if is_key_file(file)}),
-        surroundings=surroundings,
-    )
+    paths = [parse_name(file.name)[1] for file in manifest.companions.files] if manifest.companions else []
+    may_use_encryption = any(map(has_usual_name, paths)) or any(ENCRYPTS in node.flags for node in expected or ())
+    files = _open(snapshot, environment) if expected is None or manifest.key_files or may_use_encryption else ()
+    snapshot_nodes = describe_companions(files, environment.archive.context) if expected is None else expected
+    manifests = sorted({_USUAL_MANIFEST, *filter(_starts_api_server, paths)})
+    key_files = sorted({parse_name(file.name)[1] for file in files if is_key_file(file)})
+
+    def read(node: Node) -> _Look | None:
+        return _read_node(node, then=snapshot_nodes, manifests=manifests, key_files=key_files, surroundings=environment)
+
     with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="compare") as pool:
-        looks = [found for found in pool.map(look, plane.nodes) if found is not None]
-    surroundings.archive.context.raise_if_cancelled()
-    yield from compare_node_files(then, [found.described for found in looks], snapshot_id=str(snapshot.id))
-    for found in looks:
-        yield from _compare_keys(found, files, snapshot, surroundings)
+        node_contents = [contents for contents in pool.map(read, control_plane.nodes) if contents is not None]
+    environment.archive.context.raise_if_cancelled()
+    yield from compare_node_files(
+        snapshot_nodes, [contents.described for contents in node_contents], snapshot_id=str(snapshot.id)
+    )
+    for contents in node_contents:
+        yield from _compare_keys(contents, files, snapshot, environment)
 
 
 def _starts_api_server(path: str) -> bool:
@@ -121,22 +124,22 @@ def _starts_api_server(path: str) -> bool:
     return "apiserver" in name.name and name.suffix not in (".crt", ".key", ".pem", ".conf")
 
 
-def _open(snapshot: Snapshot, surroundings: Surroundings) -> tuple[CompanionFile, ...]:
-    """Return the companions, or nothing where there are none or no key at hand opens them."""
-    facts = snapshot.manifest.companions
-    if facts is None:
+def _open(snapshot: Snapshot, environment: Surroundings) -> tuple[CompanionFile, ...]:
+    """Return the snapshot's companion files, or an empty tuple if they cannot be read or decrypted."""
+    companions = snapshot.manifest.companions
+    if companions is None:
         return ()
     try:
-        return read_companions(surroundings.archive, snapshot.id, facts, decoder=surroundings.decoder())
+        return read_companions(environment.archive, snapshot.id, companions, decoder=environment.decoder())
     except Cancelled:
         raise
-    except EtcdDrError:  # a verification says what is wrong with them
+    except EtcdDrError:  # Snapshot verification reports these errors.
         return ()
 
 
 @dataclass(frozen=True, slots=True)
 class _Look:
-    """What was seen on one node. `bodies` are secret."""
+    """The files read from one node. `bodies` contains secrets and must not be logged."""
 
     described: NodeFiles
     key_files: Sequence[str]
@@ -151,93 +154,97 @@ def _read_node(
     key_files: Sequence[str],
     surroundings: Surroundings,
 ) -> _Look | None:
-    """Return what a node has of the files that matter; None where it cannot be reached.
+    """Read a node's API server manifests, keys and CA certificates, or return None if it is unreachable.
 
-    `key_files` are those of the companions. They count where no flags of an API server say which it is started with.
+    `key_files` lists the snapshot's EncryptionConfiguration paths. They are used if the API server's flags are unknown.
     """
-    found: dict[str, bytes] = {}
+    bodies: dict[str, bytes] = {}
     absent = set(surroundings.put_back.get(node.name, ()))
-    unread: set[str] = set()
+    unreadable: set[str] = set()
 
     def read(paths: Iterable[str]) -> None:
-        for path in (path for path in paths if path not in found.keys() | absent | unread):
+        for path in paths:
+            if path in bodies or path in absent or path in unreadable:
+                continue
             surroundings.archive.context.raise_if_cancelled()
             try:
                 body = node.read_file(path, limit_bytes=_LARGEST_BYTES, deadline=_SECONDS_A_FILE)
             except NodeUnreachable:
                 raise
             except NodeError:
-                unread.add(path)
+                unreadable.add(path)
                 continue
             if body is None:
                 absent.add(path)
             else:
-                found[path] = body
+                bodies[path] = body
 
-    own = [each for each in then if each.node == node.name] or list(then)
-    tokens = {file.path: file for each in own for file in each.token_keys}
-    authorities = {file.path: file for each in own for file in each.authorities}
+    expected = [node_files for node_files in then if node_files.node == node.name] or list(then)
+    tokens = {file.path: file for node_files in expected for file in node_files.token_keys}
+    authorities = {file.path: file for node_files in expected for file in node_files.authorities}
     try:
         read(manifests)
         flags: dict[str, tuple[str, ...]] = {}
-        for body in found.values():
+        for body in bodies.values():
             flags |= read_flags(body)
-        flags = flags or next((dict(each.flags) for each in own if each.flags), {})
-        named = (ACCEPTS, SIGNS) if then else (ACCEPTS,)
-        token_paths = {*tokens, *(path for flag in named for path in flags.get(flag, ()))}
+        flags = flags or next((dict(node_files.flags) for node_files in expected if node_files.flags), {})
+        token_flags = (ACCEPTS, SIGNS) if then else (ACCEPTS,)
+        token_paths = {*tokens, *(path for flag in token_flags for path in flags.get(flag, ()))}
         key_files = flags.get(ENCRYPTS, ()) if flags else key_files
         read(sorted({*token_paths, *authorities, *key_files}))
     except NodeUnreachable:
         return None
-    described = describe_files(node.name, found, token_paths=token_paths)
+    summary = describe_files(node.name, bodies, token_paths=token_paths)
     return _Look(
         NodeFiles(
             node=node.name,
-            token_keys=() if unread & token_paths else _with_kept(described.token_keys, tokens, absent),
-            authorities=_with_kept(described.authorities, authorities, absent),
+            token_keys=() if unreadable & token_paths else _with_kept(summary.token_keys, tokens, absent),
+            authorities=_with_kept(summary.authorities, authorities, absent),
             flags=flags,
         ),
         key_files,
-        found,
+        bodies,
     )
 
 
-def _with_kept(seen: Sequence[KeyFile], kept: Mapping[str, KeyFile], absent: Iterable[str]) -> tuple[KeyFile, ...]:
-    return (*seen, *(kept[path] for path in sorted(absent) if path in kept))
+def _with_kept(current: Sequence[KeyFile], stored: Mapping[str, KeyFile], absent: Iterable[str]) -> tuple[KeyFile, ...]:
+    return (*current, *(stored[path] for path in sorted(absent) if path in stored))
 
 
 def _compare_keys(
-    found: _Look, files: Sequence[CompanionFile], snapshot: Snapshot, surroundings: Surroundings
+    contents: _Look, files: Sequence[CompanionFile], snapshot: Snapshot, environment: Surroundings
 ) -> Iterator[Difference]:
-    """Yield the keys of the snapshot's EncryptionConfiguration that a node's file of today lacks."""
-    for path in found.key_files:
-        body = found.bodies.get(path)
-        list_keys = surroundings.list_keys
-        old = find_companion(files, node=found.described.node, path=path) or next(filter(is_key_file, files), None)
+    """Yield a difference for each EncryptionConfiguration on the node that lacks any of the snapshot's keys."""
+    for path in contents.key_files:
+        body = contents.bodies.get(path)
+        list_keys = environment.list_keys
+        old = find_companion(files, node=contents.described.node, path=path) or next(filter(is_key_file, files), None)
         if body is None or old is None or list_keys is None:
             continue
         try:
-            had, has = list_keys(old.body, subject=old.name), list_keys(body, subject=path)
-        except ConfigError:  # tried and told where a snapshot is taken
+            old_keys = list_keys(old.body, subject=old.name)
+            current_keys = list_keys(body, subject=path)
+        except ConfigError:  # Invalid files are reported when a snapshot is taken.
             continue
-        there = {(key.provider, key.name, key.secret) for key in has}
-        lacking = [key for key in had if (key.provider, key.name, key.secret) not in there]
-        if lacking:
+        available = {(key.provider, key.name, key.secret) for key in current_keys}
+        missing = [key for key in old_keys if (key.provider, key.name, key.secret) not in available]
+        if missing:
             yield lacking_keys(
-                found.described.node,
+                contents.described.node,
                 path,
-                [f"{key.provider} {key.name}" for key in lacking],
-                encrypted_last=lacking[0] is had[0],
+                [f"{key.provider} {key.name}" for key in missing],
+                encrypted_last=missing[0] is old_keys[0],
                 snapshot_id=str(snapshot.id),
             )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Surroundings:
-    """Where a snapshot would wake up. `control_plane` None: there is no way to the nodes.
+    """The environment that a snapshot would be restored into.
 
-    `decoder` may raise, where no key is at hand. `restores`: its database comes back with it; else only its
-    companions matter. `put_back`: the files that are taken from the snapshot in any case, by node.
+    `control_plane` is None if node access is not configured. `decoder` may raise if no key is available. If
+    `restores_database` is False, only companion files are compared. `replaced_files` maps each node to the paths that
+    will be overwritten with the snapshot's files.
     """
 
     target: Target
@@ -248,46 +255,46 @@ class Surroundings:
     put_back: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     list_keys: ListKeys | None = None
     login: LoginInUse | None = None
-    """What the members are asked with, where the target does not say it all."""
+    """The etcd credentials in use. If None, they are derived from `target`."""
 
 
 Comparison = Callable[[Snapshot, Surroundings], Iterator[Difference]]
 
 
-def _login(snapshot: Snapshot, surroundings: Surroundings) -> Iterator[Difference]:
-    etcd = surroundings.target.etcd
+def _login(snapshot: Snapshot, environment: Surroundings) -> Iterator[Difference]:
+    etcd = environment.target.etcd
     expects = snapshot.expects
     if etcd is not None:
         yield from compare_login(
             taken_at=snapshot.taken_at,
             asks_for_login=snapshot.manifest.database.auth_enabled,
             users=expects.users if expects is not None else None,
-            login=surroundings.login or LoginInUse(user=etcd.username or "", has_certificate=etcd.cert is not None),
+            login=environment.login or LoginInUse(user=etcd.username or "", has_certificate=etcd.cert is not None),
         )
 
 
-def _left(snapshot: Snapshot, surroundings: Surroundings) -> Iterator[Difference]:
+def _left(snapshot: Snapshot, environment: Surroundings) -> Iterator[Difference]:
     expects = snapshot.expects
-    target = surroundings.target
+    target = environment.target
     if expects is not None and expects.left is not None:
-        machines = find_machines(expects.left, surroundings.control_plane)
+        machines = find_machines(expects.left, environment.control_plane)
         removes = target.control_plane is not None and target.etcd is not None
         yield from compare_left(expects.left, machines, removes_addresses=removes)
 
 
-def compare_surroundings(snapshot: Snapshot, surroundings: Surroundings) -> tuple[Difference, ...]:
-    """Return what does not fit, in the order of the comparisons. Raises Cancelled."""
-    found: list[Difference] = []
-    # What nodes have matters also where members get their data from elsewhere.
-    comparisons: Sequence[Comparison] = (_login, compare_nodes, _left) if surroundings.restores else (compare_nodes,)
+def compare_surroundings(snapshot: Snapshot, environment: Surroundings) -> tuple[Difference, ...]:
+    """Return all differences between the snapshot and the restore environment. Raises Cancelled."""
+    differences: list[Difference] = []
+    # The nodes' files matter even if the etcd data does not come from the snapshot.
+    comparisons: Sequence[Comparison] = (_login, compare_nodes, _left) if environment.restores else (compare_nodes,)
     for comparison in comparisons:
-        surroundings.archive.context.raise_if_cancelled()
+        environment.archive.context.raise_if_cancelled()
         try:
-            found += comparison(snapshot, surroundings)
+            differences += comparison(snapshot, environment)
         except Cancelled:
             raise
         except EtcdDrError as error:
-            surroundings.archive.context.events.emit(
+            environment.archive.context.events.emit(
                 "surroundings.not_compared", level="warning", error_code=error.code, reason=str(error)[:200]
             )
-    return tuple(found)
+    return tuple(differences)

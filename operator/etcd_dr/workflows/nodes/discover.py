@@ -1,10 +1,10 @@
-"""Find the nodes of a cluster that no configuration describes.
+"""Discover a cluster's nodes if they are not listed in the configuration.
 
-1. Nodes that the user specified are used as they are, and no other node is contacted.
-2. Otherwise, start with this host if it runs a member, and with the live member list.
+1. If the user specified nodes, use them and contact no other node.
+2. Otherwise, start with the local host if it runs a member, and with the live member list.
 3. If the live list is unavailable or incomplete, add the members in the newest snapshot's manifest. The store's content
-   can be forged, so these addresses are contacted only after they are confirmed.
-4. Inspect the nodes. This provides a client certificate, so the live list may be available now.
+   can be forged, so these addresses are contacted only after the user confirms them.
+4. Inspect the nodes. This provides a client certificate, so try to read the live member list again.
 """
 
 from __future__ import annotations
@@ -30,13 +30,16 @@ from etcd_dr.hints import hint
 from etcd_dr.ports.discovery import NodeInspector
 
 ConfirmNodes = Callable[[Sequence[DiscoveredNode], Sequence[DiscoveredNode]], None]
-"""Takes all nodes and the ones that came from the store. Raises unless the user allows connecting to them."""
+"""A callback that receives all nodes and the subset found in the store, and raises unless the user approves them."""
 _PARALLEL_LOGINS = 8
 
 
 @dataclass(frozen=True, slots=True)
 class Discovery:
-    """The nodes, and the live member list if a member responded. `was_confirmed`: the user confirmed addresses."""
+    """The discovered nodes, and the live member list if a member responded.
+
+    `was_confirmed` is True if the user confirmed addresses that came from the store.
+    """
 
     nodes: tuple[DiscoveredNode, ...] = ()
     members: Sequence[Member] = ()
@@ -57,7 +60,7 @@ def discover_from_this_host(inspector: NodeInspector, *, endpoints: Sequence[str
 
 
 def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[DiscoveredNode]) -> Discovery:
-    """Return the nodes that the user specified, each with its setup."""
+    """Inspect the etcd setup of the nodes that the user specified."""
     local = inspector.inspect_this_host()
     nodes = []
     for node in specified:
@@ -71,10 +74,10 @@ def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[Discov
 def discover_for_recovery(
     inspector: NodeInspector, *, endpoints: Sequence[str], stored: Sequence[ListedMember], confirm: ConfirmNodes
 ) -> Discovery:
-    """Return every node of the cluster, each with its setup.
+    """Discover every node of the cluster and inspect its etcd setup.
 
-    `endpoints` are the configured ones, and `stored` is the newest snapshot's member list. Raises ConfigError if the
-    snapshot and the running cluster have no member in common, and whatever `confirm` raises.
+    `endpoints` are the configured etcd endpoints, and `stored` is the newest snapshot's member list. Raises ConfigError
+    if the snapshot and the running cluster have no member in common. Errors from `confirm` propagate.
     """
     local = inspector.inspect_this_host()
     nodes = [local] if local is not None and _is_member(local, endpoints, inspector) else []
@@ -101,7 +104,7 @@ def discover_for_recovery(
 
 
 def _is_member(local: DiscoveredNode, endpoints: Sequence[str], inspector: NodeInspector) -> bool:
-    """Return whether this host belongs to the cluster at the configured endpoints. True if there are none."""
+    """Return whether the local host belongs to the cluster at `endpoints`, or True if `endpoints` is empty."""
     if not endpoints or local.setup is None:
         return True
     hosts = set(routable_hosts(endpoints))
@@ -114,7 +117,7 @@ def _is_member(local: DiscoveredNode, endpoints: Sequence[str], inspector: NodeI
 def _live_members(
     nodes: Sequence[DiscoveredNode], inspector: NodeInspector, stored: Sequence[ListedMember] = ()
 ) -> Sequence[Member]:
-    """Return the live member list. If this host's member does not respond, query the members that it knows."""
+    """Return the live member list. If the local member does not respond, query the peers recorded on its disk."""
     lists = inspector.member_lists(nodes)
     if not lists and nodes:
         with_peers = add_members(nodes, inspector.members_on_disk(nodes[0]))
@@ -155,5 +158,5 @@ def _addresses(nodes: Sequence[DiscoveredNode]) -> str:
 
 
 def ssh_node_flags(nodes: Sequence[DiscoveredNode]) -> str:
-    """Return the flags that specify these nodes."""
+    """Return the `--ssh-node` flags that specify the nodes."""
     return " ".join(f"--ssh-node {node.flag_value}" for node in nodes)

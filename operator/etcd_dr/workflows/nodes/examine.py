@@ -1,13 +1,12 @@
-"""Look at nodes side by side, for the doctor, and at etcd itself meanwhile.
+"""Concurrent, read-only inspection of nodes and etcd members for the `doctor` command.
 
-- Nothing is changed anywhere. A look ends when all was answered, or shortly after the deadline; what still hangs is a
-  failure then, and what was said before counts.
-- etcd is asked by a health round, as members are everywhere, and a second time where the first look found what only
-  two can tell and the deadline leaves room for it. A round that has not come when the time is over is missing, and
-  keeps nothing waiting.
-- Over a shell a node is one lane. Of a Talos node each question is asked by itself, so that one that hangs silences
-  no other. They are named as the fields of `TalosReport`, which takes the answers; a recovery asks some of them
-  (workflows/recovery/talos_steps.py).
+- An inspection returns shortly after its deadline at the latest. Unfinished queries are reported as failures, and
+  completed results are kept.
+- etcd is inspected with the standard health check. The check is repeated if a finding needs a second observation and
+  there is enough time.
+- A node with shell access is inspected in one thread. On Talos, each query has its own thread, so that a hung query
+  does not block the others.
+- The keys of `TALOS_QUERIES` must match the field names of `TalosReport`. Recoveries use some of the same queries.
 """
 
 from __future__ import annotations
@@ -52,50 +51,52 @@ from etcd_dr.workflows.health.check_health import until_second_look
 from etcd_dr.workflows.health.observe_cluster import Lane, Lanes
 
 Question = Callable[[TalosNode, float], Any]
-"""Takes the node and the seconds that are left. Raises as the calls of TalosNode do."""
+"""A function that queries a Talos node, given a timeout in seconds. It raises the same errors as `TalosNode`."""
 _GRACE_SECONDS = 0.7
 _CLOSE_SECONDS = 1.0
 _LOG_LINES = 400
 _OF_A_CALL = re.compile(r"(\d{4}/\S+ \S+ )?machined[ /]")
-_FIRST_SHARE = 0.25  # of the deadline: how long the others wait for the first questions
-_CONNECTING_SHARE = 0.1  # of the deadline: how long etcd's members wait for all connections
-_LATE_SHARE = 0.2  # of the deadline: how much later the health round may end
+_FIRST_SHARE = 0.25  # Fraction of the deadline that other queries wait for the initial queries.
+_CONNECTING_SHARE = 0.1  # Fraction of the deadline that the health check waits for the node connections.
+_LATE_SHARE = 0.2  # Fraction of the deadline by which the health check may overrun.
 _API_SERVER = 6443
 _TRUSTD = 50001
 _NO_CONNECTION = (MemberUnreachable.code, TlsRefused.code)
 _MOST_WORKERS = 32
 _IN_TROUBLE = ("etcd_log", "machined_log")
 _OF_ETCD = ("status", "members", "quorum_read", "alarms")
-_QUESTIONS = tuple(each.name for each in fields(TalosReport) if each.name not in ("address", *_OF_ETCD))
+_QUESTIONS = tuple(
+    report_field.name for report_field in fields(TalosReport) if report_field.name not in ("address", *_OF_ETCD)
+)
 _LANES_OF_A_NODE = 64
 
 
-def choose_named(known: Sequence[NodeSection], words: Collection[str]) -> list[str]:
-    """Return the names of the nodes that are named, by name or address. Raises UsageError for one that is not known."""
-    addresses = {node.name: node.address or node.name for node in known}
-    unknown = [word for word in words if word not in addresses and word not in addresses.values()]
+def choose_named(nodes: Sequence[NodeSection], selectors: Collection[str]) -> list[str]:
+    """Return the names of the nodes selected by name or address. Raises UsageError for an unknown node."""
+    addresses = {node.name: node.address or node.name for node in nodes}
+    unknown = [selector for selector in selectors if selector not in addresses and selector not in addresses.values()]
     if unknown:
         raise UsageError(
             "the node is not in the configuration",
             subject=unknown[0][:80],
             next_step=f"Specify one of the configured nodes: {', '.join(addresses)}",
         )
-    return [name for name, address in addresses.items() if {name, address} & set(words)]
+    return [name for name, address in addresses.items() if {name, address} & set(selectors)]
 
 
 def choose_silent(
-    known: Sequence[NodeSection], *, endpoints: Collection[str], names: Collection[str | None]
+    nodes: Sequence[NodeSection], *, endpoints: Collection[str], names: Collection[str | None]
 ) -> list[str]:
-    """Return the names of the nodes of members that do not answer; none where no name or address tells."""
+    """Return the names of the nodes that match the given names or endpoints of unreachable members."""
     hosts = {place_of(endpoint)[0] for endpoint in endpoints}
-    return [node.name for node in known if node.name in names or node.address in hosts]
+    return [node.name for node in nodes if node.name in names or node.address in hosts]
 
 
 @dataclass(frozen=True, slots=True)
 class EtcdLook:
-    """How etcd itself is asked. `observe` takes a few seconds at most and raises nothing.
+    """The settings for the etcd health check that accompanies a node inspection.
 
-    `pause` None: it is looked at once, whatever the first look finds.
+    `observe` must return within a few seconds and must not raise. If `pause` is None, the check is never repeated.
     """
 
     observe: Callable[[], Observation]
@@ -105,9 +106,9 @@ class EtcdLook:
 
 @dataclass(frozen=True, slots=True)
 class EtcdRounds:
-    """The rounds of one look. One thread asks; `judged` may be called from another one at any time.
+    """Runs the etcd health checks in one thread, while other threads may call `latest`.
 
-    `first_is_over` is set when the first round is: until then whatever else is asked would make members look slow.
+    Other queries should wait for `first_check_done`, because their load would distort the members' measured latency.
     """
 
     look: EtcdLook
@@ -118,28 +119,28 @@ class EtcdRounds:
     _seen: list[Observation] = field(default_factory=list)
 
     def ask(self, *, until: float) -> None:
-        """Make a round, and a second one if it is wanted and the monotonic clock leaves room for it."""
+        """Run a health check, and repeat it if necessary and possible before the monotonic time `until`."""
         try:
             self._seen.append(self.look.observe())
         finally:
             self.first_is_over.set()
         seconds = self._seen[0].seconds
-        left = until_second_look(seconds)
-        has_time = self.clock.monotonic() + left + 1.5 * seconds < until
+        delay = until_second_look(seconds)
+        has_time = self.clock.monotonic() + delay + 1.5 * seconds < until
         cluster = self.judged()
         if self.look.pause and has_time and cluster is not None and wants_second_look(evaluate(cluster)):
             with suppress(Cancelled):
-                self.look.pause(left)
+                self.look.pause(delay)
                 self._seen.append(self.look.observe())
 
     def judged(self) -> ClusterRound | None:
-        """Return the newest round there is, with the earlier one as its history; None where none has come."""
-        seen = tuple(self._seen)
-        if not seen:
+        """Return the latest health check, with any earlier check as its history, or None if no check has finished."""
+        observations = tuple(self._seen)
+        if not observations:
             return None
         return ClusterRound(
-            seen[-1],
-            history=seen[:-1],
+            observations[-1],
+            history=observations[:-1],
             thresholds=self.look.thresholds,
             snapshots=self.snapshots,
             platform=self.platform,
@@ -156,38 +157,39 @@ def examine_hosts(
     snapshots: SnapshotFacts | None = None,
     reads_logs: bool = False,
 ) -> HostsObservation:
-    """Return what was seen of the nodes, with what a health round finds. `deadline` is seconds for each node.
+    """Inspect the nodes through their shells, and check etcd's health concurrently.
 
-    `reads_logs`: with what an upgrade would meet in the members' write-ahead logs.
+    `deadline` is the timeout per node, in seconds. If `reads_logs` is set, the members' write-ahead logs are also
+    checked for entries that would affect an upgrade.
     """
     taken_at = clock.now()
     until = clock.monotonic() + deadline + _GRACE_SECONDS
-    found: dict[str, NodeReport] = {}
-    rounds = EtcdRounds(etcd, clock, platform, snapshots) if etcd is not None else None
+    reports_by_name: dict[str, NodeReport] = {}
+    health_checks = EtcdRounds(etcd, clock, platform, snapshots) if etcd is not None else None
 
     def examine(node: ExaminedNode) -> None:
         try:
-            found[node.name] = node.examine(reads_log=reads_logs, deadline=deadline)
+            reports_by_name[node.name] = node.examine(reads_log=reads_logs, deadline=deadline)
         except EtcdDrError as error:
-            found[node.name] = NodeReport(node.name, failure=Failure.of(error))
+            reports_by_name[node.name] = NodeReport(node.name, failure=Failure.of(error))
 
-    lanes = Lanes(clock)
-    asked = [lanes.start(f"node {node.name}", partial(examine, node)) for node in nodes]
-    if rounds is not None:
-        asked.append(lanes.start("etcd", partial(rounds.ask, until=until)))
+    tasks = Lanes(clock)
+    pending = [tasks.start(f"node {node.name}", partial(examine, node)) for node in nodes]
+    if health_checks is not None:
+        pending.append(tasks.start("etcd", partial(health_checks.ask, until=until)))
     try:
-        lanes.wait(asked, until=until)
-        seen = tuple(found.get(node.name) or _silent(node, deadline) for node in nodes)
-        cluster = rounds.judged() if rounds is not None else None
-    finally:  # close every connection side by side, and wait for none that hangs
-        closing = [lanes.start(f"close {node.name}", node.close) for node in nodes]
-        lanes.wait(closing, until=clock.monotonic() + _CLOSE_SECONDS)
+        tasks.wait(pending, until=until)
+        reports = tuple(reports_by_name.get(node.name) or _silent(node, deadline) for node in nodes)
+        cluster = health_checks.judged() if health_checks is not None else None
+    finally:  # Close the connections concurrently, with a timeout in case any of them hangs.
+        close_tasks = [tasks.start(f"close {node.name}", node.close) for node in nodes]
+        tasks.wait(close_tasks, until=clock.monotonic() + _CLOSE_SECONDS)
     if cluster is None:
-        return HostsObservation(taken_at, platform, seen, snapshots=snapshots)
-    cluster = replace(cluster, pods=Answer(HostsObservation(taken_at, platform, seen).pods))
+        return HostsObservation(taken_at, platform, reports, snapshots=snapshots)
+    cluster = replace(cluster, pods=Answer(HostsObservation(taken_at, platform, reports).pods))
     members = cluster.view.members.members if cluster.view.members is not None else ()
     alarms = listed_alarms(cluster.view)
-    return HostsObservation(taken_at, platform, seen, members, cluster.quorum, evaluate(cluster), alarms)
+    return HostsObservation(taken_at, platform, reports, members, cluster.quorum, evaluate(cluster), alarms)
 
 
 def _silent(node: ExaminedNode, deadline: float) -> NodeReport:
@@ -195,43 +197,43 @@ def _silent(node: ExaminedNode, deadline: float) -> NodeReport:
 
 
 def _resource(kind: talos.ResourceKind, resource_id: str) -> Question:
-    def ask(node: TalosNode, left: float) -> Any:
-        found = node.resource(kind, resource_id, deadline=left)
-        return found.spec if found is not None else None
+    def query(node: TalosNode, timeout: float) -> Any:
+        resource = node.resource(kind, resource_id, deadline=timeout)
+        return resource.spec if resource is not None else None
 
-    return ask
+    return query
 
 
 def _resources(kind: talos.ResourceKind) -> Question:
-    return lambda node, left: node.resources(kind, deadline=left)
+    return lambda node, timeout: node.resources(kind, deadline=timeout)
 
 
 def _pods(kind: talos.ResourceKind) -> Question:
     before_1_3 = replace(kind, namespace="controlplane")
-    return lambda node, left: node.resources(kind, deadline=left) or node.resources(before_1_3, deadline=left)
+    return lambda node, timeout: node.resources(kind, deadline=timeout) or node.resources(before_1_3, deadline=timeout)
 
 
 def _log(service: str) -> Question:
-    return lambda node, left: node.logs(service, lines=_LOG_LINES, deadline=left)
+    return lambda node, timeout: node.logs(service, lines=_LOG_LINES, deadline=timeout)
 
 
-def _log_of_talos(node: TalosNode, left: float) -> str:
-    """Return what Talos says of its own work: few lines, far up among those about calls to its API.
+def _log_of_talos(node: TalosNode, timeout: float) -> str:
+    """Return the machined log without the lines about API calls.
 
-    The dashboard on a machine's console alone makes a hundred calls a minute, and each leaves three lines
-    (internal/pkg/dashboard, pkg/grpc/middleware).
+    The entire log is read because API calls dominate it. The console dashboard alone makes 100 calls per minute, and
+    each logs three lines (internal/pkg/dashboard, pkg/grpc/middleware).
     """
-    lines = node.logs("machined", lines=-1, deadline=left).splitlines()
+    lines = node.logs("machined", lines=-1, deadline=timeout).splitlines()
     return "\n".join(line for line in lines if not _OF_A_CALL.match(line))
 
 
-def _data(node: TalosNode, left: float) -> DataState:
-    """Return what the data directory holds. Whatever lies in it counts as data: a bootstrap is refused for it."""
-    top = node.list_directory(talos.DATA_DIRECTORY, deadline=left)
+def _data(node: TalosNode, timeout: float) -> DataState:
+    """Return the state of the etcd data directory. Any file counts as data, because it would block a bootstrap."""
+    top = node.list_directory(talos.DATA_DIRECTORY, deadline=timeout)
     if not top:
         return DataState(talos.DATA_DIRECTORY, exists=top is not None)
-    wal = node.list_directory(f"{talos.DATA_DIRECTORY}/member/wal", deadline=left) or ()
-    snap = node.list_directory(f"{talos.DATA_DIRECTORY}/member/snap", deadline=left) or ()
+    wal = node.list_directory(f"{talos.DATA_DIRECTORY}/member/wal", deadline=timeout) or ()
+    snap = node.list_directory(f"{talos.DATA_DIRECTORY}/member/snap", deadline=timeout) or ()
     database = next((row for row in snap if row.name.rpartition("/")[2] == "db"), None)
     wals = [row for row in wal if row.name.endswith(".wal")]
     rows = [*wals, *([database] if database else [])]
@@ -247,12 +249,12 @@ def _data(node: TalosNode, left: float) -> DataState:
 
 
 QUESTIONS: Mapping[str, Question] = {
-    "version": lambda node, left: node.version(deadline=left),
-    "services": lambda node, left: node.services(deadline=left),
+    "version": lambda node, timeout: node.version(deadline=timeout),
+    "services": lambda node, timeout: node.services(deadline=timeout),
     "machine_type": _resource(talos.MACHINE_TYPE, "machine-type"),
     "machine_status": _resource(talos.MACHINE_STATUS, "machine"),
     "time_status": _resource(talos.TIME_STATUS, "node"),
-    "clock": lambda node, left: node.clock_reading(deadline=left),
+    "clock": lambda node, timeout: node.clock_reading(deadline=timeout),
     "etcd_spec": _resource(talos.ETCD_SPEC, "etcd"),
     "etcd_volume": _resource(talos.VOLUME_STATUSES, talos.ETCD_VOLUME),
     "cluster_members": _resources(talos.CLUSTER_MEMBERS),
@@ -261,12 +263,12 @@ QUESTIONS: Mapping[str, Question] = {
     "static_pods": _pods(talos.STATIC_PODS),
     "pod_statuses": _pods(talos.STATIC_POD_STATUSES),
     "data_directory": _data,
-    "mounts": lambda node, left: node.mounts(deadline=left),
+    "mounts": lambda node, timeout: node.mounts(deadline=timeout),
     "etcd_log": _log("etcd"),
     "kubelet_log": _log("kubelet"),
     "machined_log": _log_of_talos,
     "controllers_log": _log("controller-runtime"),
-    "members": lambda node, left: node.etcd_members(local=True, deadline=left),
+    "members": lambda node, timeout: node.etcd_members(local=True, deadline=timeout),
 }
 
 
@@ -283,47 +285,51 @@ def examine_talos(
     snapshots: SnapshotFacts | None = None,
     is_whole: bool = True,
 ) -> TalosObservation:
-    """Return what all nodes said. `deadline` is seconds for each question; the look takes little longer.
+    """Inspect the Talos nodes concurrently, taking little more than `deadline` seconds in total.
 
-    - The version is asked first. Where no connection comes about, nothing more is asked of that node.
-    - How long members take is judged, so their round begins when the connections stand, and the crowd of other
-      questions waits for it; neither waits long for a node that hangs.
-    - An API server is asked for what only Kubernetes knows, where our role lets Talos issue a kubeconfig (os:admin).
-    - Workers that the cluster knows of are not asked anything: only whether their API takes a connection.
+    1. Query each node's version, and skip the node's other queries if the connection fails.
+    2. If `etcd` is set, run the health check. It measures latency, so it runs after connecting and before the other
+       queries. A hung node delays each stage only briefly.
+    3. Run the other queries. Kubernetes is queried if `open_api` is set and Talos issues a kubeconfig, which requires
+       os:admin. Worker nodes only get a port check.
 
-    `open_api` None: Kubernetes is not asked. `roles` are what our talosconfig says of us. `etcd` None: members are
-    not asked. `is_whole`: the addresses are all that are known. Raises ConfigError.
+    `roles` are the client's roles in the talosconfig. `is_complete` is True if `addresses` includes all known nodes.
+    Raises ConfigError.
     """
-    lanes = Lanes(clock, limit=_LANES_OF_A_NODE * (len(addresses) + 1))
+    tasks = Lanes(clock, limit=_LANES_OF_A_NODE * (len(addresses) + 1))
     until = clock.monotonic() + deadline + _GRACE_SECONDS
-    rounds = EtcdRounds(etcd, clock, "talos", snapshots) if etcd is not None else None
-    before_the_rest = rounds.first_is_over if rounds is not None else None
-    looks = [_NodeLook(fleet.open(address), probe, clock, deadline, lanes, before_the_rest) for address in addresses]
-    cluster = _ClusterLook(looks, probe, open_api)
+    health_checks = EtcdRounds(etcd, clock, "talos", snapshots) if etcd is not None else None
+    health_check_done = health_checks.first_is_over if health_checks is not None else None
+    inspections = [
+        _NodeLook(fleet.open(address), probe, clock, deadline, tasks, health_check_done) for address in addresses
+    ]
+    cluster = _ClusterLook(inspections, probe, open_api)
 
-    def ask_members(rounds: EtcdRounds) -> None:
-        lanes.wait((look.lanes[0][1] for look in looks), until=until - (1 - _CONNECTING_SHARE) * deadline)
-        rounds.ask(until=until)
+    def check_members(health_checks: EtcdRounds) -> None:
+        tasks.wait(
+            (inspection.lanes[0][1] for inspection in inspections), until=until - (1 - _CONNECTING_SHARE) * deadline
+        )
+        health_checks.ask(until=until)
 
     try:
-        for look in looks:
-            look.start()
-        asked = [lanes.start("kubernetes", cluster.ask_kubernetes), lanes.start("workers", cluster.find_workers)]
-        if rounds is not None:
-            asked.append(lanes.start("etcd", partial(ask_members, rounds)))
-        lanes.wait((lane for look in looks for _, lane in look.lanes), until=until)
-        lanes.wait(asked, until=until)
-        if rounds is not None:  # on a busy machine it may be a little late, and without it little is known
-            rounds.first_is_over.wait(_LATE_SHARE * deadline)
-        nodes = tuple(look.so_far() for look in looks)
-        judged = rounds.judged() if rounds is not None else None
-        if rounds is not None and judged is None:
-            silence = Answer[Any].failed(Failure(MemberTimeout.code, f"no response within {deadline:g} s"))
-            nodes = tuple(replace(node, status=silence, members=silence) for node in nodes)
+        for inspection in inspections:
+            inspection.start()
+        pending = [tasks.start("kubernetes", cluster.ask_kubernetes), tasks.start("workers", cluster.find_workers)]
+        if health_checks is not None:
+            pending.append(tasks.start("etcd", partial(check_members, health_checks)))
+        tasks.wait((task for inspection in inspections for _, task in inspection.lanes), until=until)
+        tasks.wait(pending, until=until)
+        if health_checks is not None:  # The health check is essential, so allow it extra time on a busy machine.
+            health_checks.first_is_over.wait(_LATE_SHARE * deadline)
+        nodes = tuple(inspection.so_far() for inspection in inspections)
+        health = health_checks.judged() if health_checks is not None else None
+        if health_checks is not None and health is None:
+            timed_out = Answer[Any].failed(Failure(MemberTimeout.code, f"no response within {deadline:g} s"))
+            nodes = tuple(replace(node, status=timed_out, members=timed_out) for node in nodes)
     finally:
-        for look in looks:
-            look.close_later()
-    seen = TalosObservation(
+        for inspection in inspections:
+            inspection.close_later()
+    observation = TalosObservation(
         clock.now(),
         nodes,
         roles,
@@ -332,19 +338,19 @@ def examine_talos(
         tuple(sorted(cluster.silent_workers)),
         snapshots=snapshots,
     )
-    return with_round(seen, judged, evaluate(judged)) if judged is not None else seen
+    return with_round(observation, health, evaluate(health)) if health is not None else observation
 
 
 @dataclass(slots=True)
 class _NodeLook:
-    """One node's questions, each in a lane of its own. Lanes write, `so_far` reads."""
+    """Runs the queries for one Talos node in separate threads, and collects their results."""
 
     node: TalosNode
     probe: PortProbe
     clock: Clock
     deadline: float
     runner: Lanes
-    before_the_rest: threading.Event | None = None  # set when etcd's members have answered
+    before_the_rest: threading.Event | None = None  # Set after the first etcd health check.
     lanes: list[tuple[str, Lane]] = field(default_factory=list)
     ends: float = 0.0
     _answers: dict[str, Answer[Any]] = field(default_factory=dict)
@@ -359,72 +365,78 @@ class _NodeLook:
         self.lanes.append(("", self.runner.start(f"questions {self.node.address}", self._ask_the_rest)))
 
     def is_reached(self) -> bool:
-        """Wait a moment for the first answers; False where there is no connection to this node."""
+        """Wait briefly for the version query and the health check.
+
+        Return False if the connection to the node failed.
+        """
         until = self.ends - (1 - _FIRST_SHARE) * self.deadline
-        for first in (self.lanes[0][1].done, self.before_the_rest):
-            if first is not None:
-                first.wait(max(0.0, until - self.clock.monotonic()))
+        for event in (self.lanes[0][1].done, self.before_the_rest):
+            if event is not None:
+                event.wait(max(0.0, until - self.clock.monotonic()))
         return self._answers.get("version", NOT_ASKED).failure_code not in _NO_CONNECTION
 
     def left(self) -> float:
         return max(0.1, self.ends - self.clock.monotonic())
 
     def so_far(self) -> TalosReport:
-        """Return the answers there are; a question that still hangs failed, and without a connection every one did."""
+        """Return the results so far, with unfinished queries as timeouts.
+
+        A connection failure applies to all queries.
+        """
         version = self._answers.get("version", NOT_ASKED)
         if version.failure_code in _NO_CONNECTION:
             return TalosReport(self.node.address, **dict.fromkeys(_QUESTIONS, version))
-        answers = dict(self._answers)
-        silence = Failure(MemberTimeout.code, f"no response within {self.deadline:g} s")
-        for question, _ in self.lanes:
-            if question:
-                answers.setdefault(question, Answer.failed(silence))
-        return TalosReport(self.node.address, **answers)
+        results = dict(self._answers)
+        timed_out = Failure(MemberTimeout.code, f"no response within {self.deadline:g} s")
+        for name, _ in self.lanes:
+            if name:
+                results.setdefault(name, Answer.failed(timed_out))
+        return TalosReport(self.node.address, **results)
 
     def close_later(self) -> None:
-        """Close the connection without waiting for what hangs on it."""
+        """Close the connection without waiting for pending requests."""
         threading.Thread(target=self.node.close, name=f"close {self.node.address}", daemon=True).start()
 
     def _ask_the_rest(self) -> None:
         if not self.is_reached():
             return
-        for question, ask in self._questions():
-            self._begin(question, ask)
+        for name, query in self._questions():
+            self._begin(name, query)
 
     def _questions(self) -> Iterator[tuple[str, Callable[[float], Any]]]:
         yield "services", self._ask_services
-        for question in QUESTIONS:
-            if question not in ("version", "services", *_IN_TROUBLE, *_OF_ETCD):
-                yield question, partial(QUESTIONS[question], self.node)
-        yield "trustd", lambda left: self.probe.is_open(self.host, _TRUSTD, deadline=left)
-        yield "kubernetes_authority", lambda left: self.probe.authority(self.host, _API_SERVER, deadline=left)
+        for name in QUESTIONS:
+            if name not in ("version", "services", *_IN_TROUBLE, *_OF_ETCD):
+                yield name, partial(QUESTIONS[name], self.node)
+        yield "trustd", lambda timeout: self.probe.is_open(self.host, _TRUSTD, deadline=timeout)
+        yield "kubernetes_authority", lambda timeout: self.probe.authority(self.host, _API_SERVER, deadline=timeout)
 
-    def _begin(self, question: str, ask: Callable[[float], Any]) -> None:
-        lane = self.runner.start(f"{question} {self.node.address}", partial(self._ask, question, ask))
-        self.lanes.append((question, lane))
+    def _begin(self, name: str, query: Callable[[float], Any]) -> None:
+        task = self.runner.start(f"{name} {self.node.address}", partial(self._ask, name, query))
+        self.lanes.append((name, task))
 
-    def _ask(self, question: str, ask: Callable[[float], Any]) -> None:
-        begun = self.clock.monotonic()
+    def _ask(self, name: str, query: Callable[[float], Any]) -> None:
+        started_at = self.clock.monotonic()
         try:
-            found = ask(self.left())
+            value = query(self.left())
         except EtcdDrError as error:
-            self._answers[question] = Answer.failed(Failure.of(error), seconds=self.clock.monotonic() - begun)
+            self._answers[name] = Answer.failed(Failure.of(error), seconds=self.clock.monotonic() - started_at)
         else:
-            is_answer = isinstance(found, Answer)
-            self._answers[question] = found if is_answer else Answer(found, seconds=self.clock.monotonic() - begun)
+            is_wrapped = isinstance(value, Answer)
+            self._answers[name] = value if is_wrapped else Answer(value, seconds=self.clock.monotonic() - started_at)
 
-    def _ask_services(self, left: float) -> tuple[talos.ServiceReport, ...]:
-        """Return the services. Some logs are long, and tell something only where etcd is in trouble."""
-        services: tuple[talos.ServiceReport, ...] = QUESTIONS["services"](self.node, left)
+    def _ask_services(self, timeout: float) -> tuple[talos.ServiceReport, ...]:
+        """Return the node's services. If etcd is not healthy, also start fetching the large etcd and machined logs."""
+        services: tuple[talos.ServiceReport, ...] = QUESTIONS["services"](self.node, timeout)
         if any(service.id == "etcd" and service.is_healthy is not True for service in services):
-            for question in _IN_TROUBLE:
-                self._begin(question, partial(QUESTIONS[question], self.node))
+            for name in _IN_TROUBLE:
+                self._begin(name, partial(QUESTIONS[name], self.node))
         return services
 
 
 @dataclass(slots=True)
 class _ClusterLook:
-    """What any node can tell of the cluster: the first one that answers does."""
+    """Collects cluster-wide information from the first Talos node that responds."""
 
     looks: Sequence[_NodeLook]
     probe: PortProbe
@@ -433,44 +445,56 @@ class _ClusterLook:
     silent_workers: set[str] = field(default_factory=set)
 
     def ask_kubernetes(self) -> None:
-        """Ask the API server of one node after the other, at its own address: the cluster's endpoint may lead nowhere."""
+        """Try each node's API server directly until one responds, because the cluster endpoint may be down."""
         if self.open_api is None:
             return
-        for look in self.looks:
-            if not self.kubernetes.is_known and self.kubernetes.failure_code != AccessDenied.code and look.is_reached():
-                self.kubernetes = self._ask_api_server(look, self.open_api)
+        for inspection in self.looks:
+            if (
+                not self.kubernetes.is_known
+                and self.kubernetes.failure_code != AccessDenied.code
+                and inspection.is_reached()
+            ):
+                self.kubernetes = self._ask_api_server(inspection, self.open_api)
 
-    def _ask_api_server(self, look: _NodeLook, open_api: Callable[[ApiAccess], ApiServer]) -> Answer[KubernetesStatus]:
+    def _ask_api_server(
+        self, inspection: _NodeLook, open_api: Callable[[ApiAccess], ApiServer]
+    ) -> Answer[KubernetesStatus]:
         try:
-            kubeconfig = look.node.kubeconfig(deadline=look.left() / 2)
-            with closing(open_api(ApiAccess(f"https://{host_and_port(look.host, _API_SERVER)}", kubeconfig))) as server:
-                return Answer(server.nodes_and_requests(deadline=look.left() / 2))
+            kubeconfig = inspection.node.kubeconfig(deadline=inspection.left() / 2)
+            with closing(
+                open_api(ApiAccess(f"https://{host_and_port(inspection.host, _API_SERVER)}", kubeconfig))
+            ) as server:
+                return Answer(server.nodes_and_requests(deadline=inspection.left() / 2))
         except EtcdDrError as error:
             return Answer.failed(Failure.of(error))
 
     def find_workers(self) -> None:
-        """Knock at the API of every worker: one that refuses is up, and waits for its certificate."""
-        for look in self.looks:
-            if not look.is_reached():
+        """Probe the Talos API port of the worker nodes.
+
+        A worker that rejects the connection is running but still waiting for its certificate.
+        """
+        for inspection in self.looks:
+            if not inspection.is_reached():
                 continue
             try:
-                known = [
+                machines = [
                     talos.mapping(row.spec)
-                    for row in look.node.resources(talos.CLUSTER_MEMBERS, deadline=look.left() / 2)
+                    for row in inspection.node.resources(talos.CLUSTER_MEMBERS, deadline=inspection.left() / 2)
                 ]
             except EtcdDrError:
                 continue
-            asked = {other.host for other in self.looks}
-            knocks = []
-            for worker in [each for each in known if each.get("machineType") == "worker"][:_MOST_WORKERS]:
+            inspected_hosts = {other.host for other in self.looks}
+            probes = []
+            workers = [machine for machine in machines if machine.get("machineType") == "worker"]
+            for worker in workers[:_MOST_WORKERS]:
                 addresses = [str(address) for address in talos.items(worker.get("addresses"))]
-                if addresses and not asked & set(addresses):
+                if addresses and not inspected_hosts & set(addresses):
                     name = str(worker.get("hostname") or addresses[0])
-                    knock = partial(self._knock, look, name, addresses[0])
-                    knocks.append(look.runner.start(f"worker {name}", knock))
-            look.runner.wait(knocks, until=look.ends)
+                    probe = partial(self._knock, inspection, name, addresses[0])
+                    probes.append(inspection.runner.start(f"worker {name}", probe))
+            inspection.runner.wait(probes, until=inspection.ends)
             return
 
-    def _knock(self, look: _NodeLook, name: str, address: str) -> None:
-        if self.probe.is_open(address, talos.API_PORT, deadline=look.left() / 2).value is False:
+    def _knock(self, inspection: _NodeLook, name: str, address: str) -> None:
+        if self.probe.is_open(address, talos.API_PORT, deadline=inspection.left() / 2).value is False:
             self.silent_workers.add(f"{name} ({address})")

@@ -1,7 +1,6 @@
-"""Recovery of a cluster: look, propose and plan (read-only); then carry out a plan, resume it, or abort it.
+"""Cluster recovery: assessment, planning and execution.
 
-- One executor and one journal serve every platform; the steps say how each is done on nodes, or on Talos.
-- Every step has a journal entry before and after it, on this machine and in the store, so that a recovery can be
-  resumed or aborted from any point and any machine.
-- One recovery of one cluster at a time.
+Assessment and planning are read-only. All platforms share one executor and one journal format, and differ only in their
+steps. A journal entry is written locally and to the store before and after every step, so a recovery can be resumed or
+aborted at any point, from any machine. A cluster can have only one recovery in progress.
 """

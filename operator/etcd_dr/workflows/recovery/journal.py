@@ -1,15 +1,14 @@
-"""The journal of a recovery: written on this machine first and mirrored to the store, so that any machine can resume it.
+"""Recovery journals, which are written locally and mirrored to the store so that any machine can resume a recovery.
 
-- An entry counts when it is on this machine. What the mirror lacks is caught up in order with every later entry; a
-  store that does not answer is left alone for a while, so that a recovery never waits for it twice in a row.
-- A plan must reach both places: without it the recovery could not be resumed from the store.
-- What one place has and the other lacks is copied when a journal is opened. Two journals of one recovery that differ
-  are never mixed: that is `JournalDamaged`, and says where they part.
-- In the store every object but a report is put if absent. The very same record is success: an answer may have been
-  lost. A store without conditional writes looks before it puts; a racing writer can slip through (docs/how-to/resume-a-recovery.md).
-- A plan says what is done to the nodes, so it is signed in the store, and so is each entry. What this machine has
-  itself is its own. What only the store has is taken from there when a trusted signer vouches for it, or a person
-  does by the recovery's id.
+- An entry is committed once it is stored locally. Entries are mirrored in order, with exponential backoff after a store
+  error so that an outage does not delay every step.
+- The plan must be saved in both locations, because a recovery cannot be resumed from the store without it.
+- Opening a journal synchronizes the two copies. Copies that have diverged are never merged, and raise JournalDamaged.
+- Plans and entries are written with put-if-absent. An identical existing record counts as success, because a response
+  may have been lost. Without conditional writes, a concurrent writer can go undetected
+  (docs/how-to/resume-a-recovery.md).
+- Plans and entries control actions on the nodes, so they are signed in the store. Local records are always trusted. A
+  record that exists only in the store needs a trusted signature, unless the user explicitly trusts the recovery ID.
 """
 
 from __future__ import annotations
@@ -65,10 +64,10 @@ OnEntry = Callable[[JournalEntry], object]
 
 
 class MirroredJournal:
-    """Implements ports.machine.JournalStore over two of them. `only_reads`: nothing is copied by reading.
+    """A JournalStore that writes to a local journal and mirrors it to a remote journal.
 
-    `need_vouched` is called with a recovery's id and the numbers of the entries that are about to be taken from the
-    mirror, 0 for its plan; it raises what keeps them from being used.
+    Reads synchronize the two journals unless `read_only` is set. Before records are copied from the mirror,
+    `require_trusted` is called with the recovery ID and their entry numbers (0 for the plan). It raises to reject them.
     """
 
     def __init__(
@@ -103,7 +102,7 @@ class MirroredJournal:
         self._here.create(plan)
 
     def append(self, entry: JournalEntry) -> None:
-        """Keep the entry here, and in the mirror where that answers. Raises Busy where either has another one."""
+        """Save the entry locally and try to mirror it. Raises Busy if either journal has a conflicting entry."""
         with self._mutex:
             self._here.append(entry)
             self._missing.append(entry)
@@ -111,7 +110,7 @@ class MirroredJournal:
                 self.catch_up()
 
     def catch_up(self) -> int:
-        """Try to mirror what is missing there, now, and return how many entries still are. Raises Busy."""
+        """Try to mirror all pending entries, and return the number that remain. Raises Busy on a conflict."""
         with self._mutex:
             try:
                 while self._missing:
@@ -125,50 +124,50 @@ class MirroredJournal:
             return len(self._missing)
 
     def plan(self, recovery_id: str) -> Plan | None:
-        """Return the plan, from here where it is; one that only the mirror has is copied here."""
-        found = self._here.plan(recovery_id)
-        if found is None:
-            found = self._mirror.plan(recovery_id)
-            if found is not None and not self._only_reads:
+        """Return the local plan, or fetch it from the mirror if there is no local copy."""
+        plan = self._here.plan(recovery_id)
+        if plan is None:
+            plan = self._mirror.plan(recovery_id)
+            if plan is not None and not self._only_reads:
                 self._need_vouched(recovery_id, [0])
-                self._here.create(found)
-        return found
+                self._here.create(plan)
+        return plan
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
-        """Return the entries of the longer journal, and give the other place what it lacks.
+        """Synchronize the two journals and return the entries of the longer journal.
 
-        Raises JournalDamaged where the two tell different stories.
+        Raises JournalDamaged if the journals have diverged.
         """
         with self._mutex:
-            here = self._here.entries(recovery_id)
+            local = self._here.entries(recovery_id)
             try:
-                there = self._mirror.entries(recovery_id)
+                remote = self._mirror.entries(recovery_id)
             except StoreError as error:
-                if not here:
+                if not local:
                     raise
                 self._leave_alone(error)
-                return here
-            same = common_length(here, there)
-            if same < min(len(here), len(there)):
-                raise _parted(recovery_id, here=self._here.place, there=there[same], number=same + 1)
-            self._missing = list(here[same:])
+                return local
+            shared_count = common_length(local, remote)
+            if shared_count < min(len(local), len(remote)):
+                raise _parted(recovery_id, here=self._here.place, there=remote[shared_count], number=shared_count + 1)
+            self._missing = list(local[shared_count:])
             if not self._only_reads:
-                self._need_vouched(recovery_id, [entry.number for entry in there[same:]])
-                for entry in there[same:]:
+                self._need_vouched(recovery_id, [entry.number for entry in remote[shared_count:]])
+                for entry in remote[shared_count:]:
                     self._here.append(entry)
                 self.catch_up()
-            return here if len(here) >= len(there) else there
+            return local if len(local) >= len(remote) else remote
 
     def recovery_ids(self) -> Sequence[str]:
-        """Return the ids that either place knows; those of here alone where the mirror does not answer."""
-        known = set(self._here.recovery_ids())
+        """Return the recovery IDs from both journals, or only the local IDs if the mirror is unavailable."""
+        ids = set(self._here.recovery_ids())
         try:
-            known |= set(self._mirror.recovery_ids())
+            ids |= set(self._mirror.recovery_ids())
         except StoreError as error:
             self._leave_alone(error)
-            if not known:
+            if not ids:
                 raise
-        return sorted(known)
+        return sorted(ids)
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
         self._here.put_report(recovery_id, name, body)
@@ -204,17 +203,17 @@ def _parted(recovery_id: str, *, here: str, there: JournalEntry, number: int) ->
 
 
 class _JudgedEntry(NamedTuple):
-    """What is remembered of an entry that was read."""
+    """A journal entry and the result of checking its signature."""
 
     entry: JournalEntry
     vouching: Vouching
 
 
 class StoreJournal:
-    """Implements ports.machine.JournalStore in an object store, below the cluster's `recoveries/`.
+    """A JournalStore under the cluster's `recoveries/` prefix in an object store.
 
-    A journal of more than `most_entries` is damaged. `trust_unsigned` are the
-    recoveries that a person vouches for.
+    A journal with more than `max_entries` entries is treated as damaged. `trust_unsigned` lists the IDs of recoveries
+    that the user trusts without a signature.
     """
 
     def __init__(
@@ -247,24 +246,24 @@ class StoreJournal:
     def plan(self, recovery_id: str) -> Plan | None:
         key = f"{self._folder(recovery_id)}plan.json"
         try:
-            plan, vouching = self._read(Plan, key, limit_bytes=MAX_PLAN_BYTES)
+            plan, signature_check = self._read(Plan, key, limit_bytes=MAX_PLAN_BYTES)
         except ObjectMissing:
             return None
-        self._note(vouching, recovery_id, number=0)
+        self._note(signature_check, recovery_id, number=0)
         return plan
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
         folder = f"{self._folder(recovery_id)}journal/"
-        listed = self._store.list(folder)
-        numbered = [stored for stored in listed if entry_number(stored.key.removeprefix(folder)) is not None]
+        listing = self._store.list(folder)
+        numbered = [stored for stored in listing if entry_number(stored.key.removeprefix(folder)) is not None]
         if self._most_entries is not None and len(numbered) > self._most_entries:
             raise damaged(
                 f"the journal has too many entries ({len(numbered)})",
                 subject=self._store.url(folder),
             )
         with ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="journal") as pool:
-            found = list(pool.map(partial(self._entry, recovery_id), numbered))
-        return checked_entries(found, recovery_id=recovery_id, subject=self._store.url(folder))
+            entries = list(pool.map(partial(self._entry, recovery_id), numbered))
+        return checked_entries(entries, recovery_id=recovery_id, subject=self._store.url(folder))
 
     def recovery_ids(self) -> Sequence[str]:
         names = self._store.list_folders(self._layout.recoveries)
@@ -276,15 +275,18 @@ class StoreJournal:
         self._store.put(f"{self._folder(recovery_id)}{name}", body, if_absent=False)
 
     def need_vouched(self, recovery_id: str, numbers: Sequence[int]) -> None:
-        """Raise RecoveryNotVouched where nobody vouches for one of these entries, as they were read last; 0 is the plan."""
-        doubts = [number for number in numbers if (recovery_id, number) in self._doubts]
-        if not doubts or recovery_id in self._trust_unsigned:
+        """Raise RecoveryNotVouched if any of the given entries had no trusted signature when it was read.
+
+        Entry number 0 refers to the plan.
+        """
+        untrusted = [number for number in numbers if (recovery_id, number) in self._doubts]
+        if not untrusted or recovery_id in self._trust_unsigned:
             return
-        what = f"journal entry {doubts[0]}" if doubts[0] else "the plan"
+        description = f"journal entry {untrusted[0]}" if untrusted[0] else "the plan"
         resume = f"etcd-dr recover resume {recovery_id}"
         raise RecoveryNotVouched(
-            f"this machine has no local copy of {what}, and the copy in the store cannot be verified: "
-            f"{self._doubts[recovery_id, doubts[0]].summary}",
+            f"this machine has no local copy of {description}, and the copy in the store cannot be verified: "
+            f"{self._doubts[recovery_id, untrusted[0]].summary}",
             subject=f"recovery {recovery_id}",
             next_step=hint(
                 "The plan and the journal determine what etcd-dr does on your nodes. Anyone with write access to "
@@ -298,20 +300,20 @@ class StoreJournal:
 
     def _read(self, kind: type[Kept], key: str, *, limit_bytes: int) -> tuple[Kept, Vouching]:
         signed = SignedRecord.of(self._store.get(key, limit_bytes=limit_bytes))
-        vouching = self._store.signatures.judge(signed, place=self._layout.place(key))
-        return parse(kind, signed.body, subject=self._store.url(key)), vouching
+        signature_check = self._store.signatures.judge(signed, place=self._layout.place(key))
+        return parse(kind, signed.body, subject=self._store.url(key)), signature_check
 
-    def _note(self, vouching: Vouching, recovery_id: str, *, number: int) -> None:
-        if not vouching.is_enough:
-            self._doubts[recovery_id, number] = vouching
+    def _note(self, signature_check: Vouching, recovery_id: str, *, number: int) -> None:
+        if not signature_check.is_enough:
+            self._doubts[recovery_id, number] = signature_check
 
     def _entry(self, recovery_id: str, stored: StoreEntry) -> JournalEntry:
-        known = self._cache.get(stored)
-        if not isinstance(known, _JudgedEntry):
-            known = _JudgedEntry(*self._read(JournalEntry, stored.key, limit_bytes=MAX_ENTRY_BYTES))
-            self._cache.put(stored, known)
-        self._note(known.vouching, recovery_id, number=known.entry.number)
-        return known.entry
+        cached = self._cache.get(stored)
+        if not isinstance(cached, _JudgedEntry):
+            cached = _JudgedEntry(*self._read(JournalEntry, stored.key, limit_bytes=MAX_ENTRY_BYTES))
+            self._cache.put(stored, cached)
+        self._note(cached.vouching, recovery_id, number=cached.entry.number)
+        return cached.entry
 
     def _folder(self, recovery_id: str) -> str:
         if not is_recovery_id(recovery_id):
@@ -335,9 +337,9 @@ class StoreJournal:
 
 
 class Recorder:
-    """Writes the journal of one run, from several threads, and knows what its entries add up to.
+    """A thread-safe writer for a recovery's journal that also tracks the recovery's progress.
 
-    `on_entry` is called with each entry after it was stored; it must not raise.
+    `on_entry` is called with each entry after it is stored, and must not raise.
     """
 
     def __init__(
@@ -369,7 +371,7 @@ class Recorder:
         seconds: float | None = None,
         facts: Facts | None = None,
     ) -> JournalEntry:
-        """Store the next entry, then return it. Raises Busy where another run wrote it, and what storing raises."""
+        """Append an entry to the journal and return it. Raises Busy if another run already wrote that entry number."""
         with self._mutex:
             entry = JournalEntry(
                 recovery_id=self._plan.recovery_id,
@@ -392,7 +394,7 @@ class Recorder:
             recovery=self._plan.recovery_id,
             number=entry.number,
             step=entry.step or None,
-            node=step.node or None if step is not None else None,
+            node=step.node if step is not None and step.node else None,
             duration_seconds=entry.seconds,
             reason=entry.detail or None,
         )
@@ -401,7 +403,7 @@ class Recorder:
 
 
 def known_plan(recovery_id: str, journal: JournalStore) -> Plan:
-    """Return the plan of a recovery. Raises RecoveryError where the journal has none of it."""
+    """Return the plan of a recovery. Raises RecoveryError if the recovery is unknown."""
     plan = journal.plan(recovery_id)
     if plan is None:
         raise RecoveryError(

@@ -1,9 +1,9 @@
-"""The last steps, where a kubelet runs the control plane: what people wait for is Kubernetes, not etcd.
+"""Final recovery steps that restart and verify a Kubernetes control plane run by the kubelet.
 
-- Every node's own kube-apiserver is asked, with the administrator's kubeconfig of that node.
-- Where it cannot be asked from here (no such kubeconfig, or a firewall that drops packets), that is in the journal
-  and no failure: etcd was verified before.
-- What came with the data is told by its revision from what was written since.
+- Each node's kube-apiserver is queried directly, with that node's admin kubeconfig.
+- If an API server is inaccessible, for example because of a firewall, the journal records that the check was skipped.
+  This is not a failure, because etcd has already been verified.
+- Revisions distinguish restored objects from objects written after the restore.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ _LEADERS = ("kube-controller-manager", "kube-scheduler")
 _UNAUTHORIZED = 401
 _DROPPED_SECONDS = 20.0
 _KUBELET_ASKS_SECONDS = 8.0
-"""For so long after its start a kubelet asks an API that is away every few seconds; later only every 6 to 60."""
+"""How long a newly started kubelet retries the API server every few seconds, before it backs off to 6 to 60 s."""
 _NOT_ETCD = "The problem is not in etcd, which has been verified and is serving requests."
 Answer = TypeVar("Answer")
 
 
 class _NotAsked(Exception):
-    """A kube-apiserver that cannot be asked from here; the text says why."""
+    """A kube-apiserver cannot be accessed from this machine."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Asked:
-    """One node's kube-apiserver, asked again until it answers as it should, or until `ends_at` of the monotonic clock.
+    """Polls one node's kube-apiserver until a check passes or the monotonic time `expires_at` is reached.
 
-    `dropped_seconds`: after which a server that answers nothing at all counts as out of reach: one that is down refuses
-    connections.
+    A server that still drops packets after `dropped_seconds` is considered inaccessible, because a server that is
+    merely down would reject the connection.
     """
 
     node: str
@@ -54,19 +54,20 @@ class _Asked:
     dropped_seconds: float
 
     def until(self, look: Callable[[ApiServer], Answer]) -> Answer:
-        """Return what `look` returns once it raises neither NotYet nor KubernetesError.
+        """Retry `check` while it raises NotYet or KubernetesError, and return its result.
 
-        Raises NodeFault with the end of the server's log, and _NotAsked.
+        Raises NodeFault, with the tail of the server's log, on a timeout or certificate error. Raises
+        `_ApiServerInaccessible` if the server drops packets or rejects the credentials.
         """
         clock = self.work.context.clock
-        begun = clock.monotonic()
+        started_at = clock.monotonic()
 
-        def ask() -> Answer:
+        def attempt() -> Answer:
             try:
                 return look(self.server)
             except KubernetesError as error:
                 reason = error.context.get("reason") if isinstance(error, ApiUnreachable) else None
-                if reason == "dropped" and clock.monotonic() - begun >= self.dropped_seconds:
+                if reason == "dropped" and clock.monotonic() - started_at >= self.dropped_seconds:
                     raise _NotAsked(f"{self.node}: {error.subject} is unreachable from this machine") from error
                 if error.context.get("status") == _UNAUTHORIZED:
                     renew = "to renew it, run `kubeadm certs renew admin.conf` on the node"
@@ -78,7 +79,7 @@ class _Asked:
                 raise NotYet(error.message) from error
 
         try:
-            return self.work.retry(ask, seconds=max(0.0, self.ends_at - begun))
+            return self.work.retry(attempt, seconds=max(0.0, self.ends_at - started_at))
         except MemberTimeout as error:
             raise self._fault(error.message) from error
 
@@ -87,195 +88,213 @@ class _Asked:
             log = self.work.node(self.node).writer_log(API_SERVER, deadline=self.work.limits.node_deadline)
         except NodeError:
             log = ()
-        closed = _closed_webhooks(self).get("closed_webhooks") if "webhook" in message else None
-        cause = closed or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
+        webhook_hint = _closed_webhooks(self).get("closed_webhooks") if "webhook" in message else None
+        advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
         return NodeFault(
             message,
             subject=self.node,
-            next_step=hint(_NOT_ETCD, str(cause), log_end(log).lstrip("\n")),
+            next_step=hint(_NOT_ETCD, str(advice), log_end(log).lstrip("\n")),
             context={"log": "\n".join(log[-8:])},
         )
 
 
 @contextmanager
 def _api_server(
-    node: str, work: Work, *, seconds: float, dropped_seconds: float = _DROPPED_SECONDS
+    node: str, execution: Work, *, seconds: float, dropped_seconds: float = _DROPPED_SECONDS
 ) -> Iterator[_Asked]:
-    """Lend a connection to the kube-apiserver of a node. Raises _NotAsked where nothing says how it is reached."""
-    access = work.node(node).api_access(deadline=work.limits.node_deadline)
-    if access is None or work.ports.kubernetes is None:
+    """Connect to a node's kube-apiserver. Raises `_ApiServerInaccessible` if there is no usable kubeconfig."""
+    access = execution.node(node).api_access(deadline=execution.limits.node_deadline)
+    if access is None or execution.ports.kubernetes is None:
         raise _NotAsked(f"{node}: the node has no kube-apiserver or no admin kubeconfig")
     try:
-        opened = work.ports.kubernetes(access)
+        connection = execution.ports.kubernetes(access)
     except ConfigError as error:
         raise _NotAsked(f"{node}: {error}") from error
-    with closing(opened) as server:
-        yield _Asked(node, server, work, work.context.clock.monotonic() + seconds, dropped_seconds)
+    with closing(connection) as server:
+        yield _Asked(node, server, execution, execution.context.clock.monotonic() + seconds, dropped_seconds)
 
 
-def start_ahead(step: steps.StartAhead, work: Work) -> Facts:
-    """Lift the fence of this node, and go on until a pod has run. What goes wrong is only noted, a node that hangs too.
+def start_ahead(step: steps.StartAhead, execution: Work) -> Facts:
+    """Start the control plane on one node before the others, and wait until a test pod has run.
 
-    The kubelet is restarted while kube-apiserver starts: later it would be cut off in the middle of starting pods.
-    kube-scheduler and kube-controller-manager start once kube-apiserver answers. Started with it, they are refused
-    before it has read its roles, and ask for the lead again only after 2 to 4.4 s (client-go, leaderelection).
+    Node errors and timeouts are recorded in the journal but do not fail the step.
+
+    The kubelet is restarted while kube-apiserver starts, because a later restart would interrupt pod startup.
+    kube-scheduler and kube-controller-manager start only after kube-apiserver responds. Otherwise, they would be denied
+    until it has loaded its roles, and would wait 2 to 4.4 s to retry leader election (client-go, leaderelection).
     """
-    clock = work.context.clock
-    node = work.node(step.node)
-    ends_at = clock.monotonic() + step.deadline_seconds
+    clock = execution.context.clock
+    node = execution.node(step.node)
+    expires_at = clock.monotonic() + step.deadline_seconds
     try:
-        node.start_writers(recovery_id=work.recovery_id, deadline=step.deadline_seconds)
-        with _api_server(step.node, work, seconds=ends_at - clock.monotonic(), dropped_seconds=0) as asked:
+        node.start_writers(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
+        with _api_server(step.node, execution, seconds=expires_at - clock.monotonic(), dropped_seconds=0) as poller:
             node.restart_kubelet(deadline=step.deadline_seconds)
             restarted_at = clock.monotonic()
-            # Who is allowed anything is known before the last of its checks passes.
-            asked.until(lambda server: server.unready(deadline=work.limits.call_deadline))
+            # Any response is enough, because authorization works before all readiness checks pass.
+            poller.until(lambda server: server.unready(deadline=execution.limits.call_deadline))
             if clock.monotonic() - restarted_at > _KUBELET_ASKS_SECONDS:
                 node.restart_kubelet(deadline=step.deadline_seconds)
-            ended = asked.until(partial(_end_leases, work=work))
-            writers = node.lift_fence(recovery_id=work.recovery_id, deadline=step.deadline_seconds)
-            facts = {"writers": ", ".join(writers), "ended_leases": ", ".join(ended), "asked": step.node}
-            return facts | _try_out(asked)
+            released = poller.until(lambda server: _end_leases(server, execution))
+            writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
+            facts = {"writers": ", ".join(writers), "ended_leases": ", ".join(released), "asked": step.node}
+            return facts | _try_out(poller)
     except _NotAsked as reason:
         return {"not_asked": str(reason)}
     except NodeError as error:
         return {"gave_up": error.message}
 
 
-def restart_kubelet(step: steps.RestartKubelet, work: Work) -> Facts:
-    """Restart it; one that cannot be restarted this way is named, and nothing stops: it may be run by something else."""
-    if (work.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
+def restart_kubelet(step: steps.RestartKubelet, execution: Work) -> Facts:
+    """Restart the node's kubelet.
+
+    A failed restart is only logged, because another supervisor may manage the kubelet.
+    """
+    if (execution.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
         return {
             "restarted": False,
             "why": ("the kubelet was already restarted during this recovery and is starting pods"),
         }
     try:
-        return {"restarted": work.node(step.node).restart_kubelet(deadline=work.limits.node_deadline)}
+        return {"restarted": execution.node(step.node).restart_kubelet(deadline=execution.limits.node_deadline)}
     except NodeFault as error:
-        work.warn("recovery.kubelet_not_restarted", node=step.node, error=error)
+        execution.warn("recovery.kubelet_not_restarted", node=step.node, error=error)
         return {"restarted": False, "why": error.message}
 
 
-def remove_addresses(step: steps.RemoveAddresses, work: Work) -> Facts:
-    """Delete each key that nobody has written since the data was restored, and return whose addresses are gone."""
-    since = _restored_revision(work)
-    limits = work.limits
+def remove_addresses(step: steps.RemoveAddresses, execution: Work) -> Facts:
+    """Delete the API server address keys that have not been updated since the restore."""
+    restored_revision = _restored_revision(execution)
+    limits = execution.limits
     removed = []
-    with work.admin(step.endpoint) as admin:
+    with execution.admin(step.endpoint) as admin:
         for key in filter(address_of, step.keys):
-            found = work.retry(partial(admin.sample_keys, [key.encode()], deadline=limits.call_deadline))
-            revision = KeyVersion.parse(found[key.encode()]).revision if found.get(key.encode()) is not None else 0
-            if 0 < revision <= since and work.retry(
-                partial(admin.delete_unchanged, key.encode(), revision, deadline=limits.change_deadline)
-            ):
+            raw_key = key.encode()
+            versions = execution.retry(partial(admin.sample_keys, [raw_key], deadline=limits.call_deadline))
+            revision = KeyVersion.parse(versions[raw_key]).revision if versions.get(raw_key) is not None else 0
+            if not 0 < revision <= restored_revision:
+                continue
+            if execution.retry(partial(admin.delete_unchanged, raw_key, revision, deadline=limits.change_deadline)):
                 removed.append(key.rpartition("/")[2])
     return {"removed": ", ".join(removed)}
 
 
-def await_api_server(step: steps.AwaitApiServer, work: Work) -> Facts:
-    """Return once it is ready, and nobody leads any more who stopped with the old state."""
+def await_api_server(step: steps.AwaitApiServer, execution: Work) -> Facts:
+    """Wait until the node's API server is ready, then release stale leader election leases."""
     try:
-        with _api_server(step.node, work, seconds=step.deadline_seconds) as asked:
-            ended = asked.until(partial(_when_ready, work=work))
+        with _api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
+            released = poller.until(lambda server: _when_ready(server, work=execution))
     except _NotAsked as reason:
         return {"not_asked": str(reason)}
-    return {"ended_leases": ", ".join(ended)}
+    return {"ended_leases": ", ".join(released)}
 
 
 def _when_ready(server: ApiServer, *, work: Work) -> list[str]:
-    """Do what `_end_leases` does. Raises NotYet while one of the server's own checks fails."""
+    """Release stale leader election leases. Raises NotYet if the API server is not ready."""
     failed = server.unready(deadline=work.limits.call_deadline)
     if failed:
         raise NotYet(f"{API_SERVER} is not ready: {', '.join(failed[:5])}")
     return _end_leases(server, work)
 
 
-def verify_kubernetes(step: steps.VerifyKubernetes, work: Work) -> Facts:
-    """Return once a new pod has run; one that ran ahead counts."""
-    ahead = work.facts_of("start-ahead") or {}
-    if ahead.get("pod_ran_at") or ahead.get("pod_refused"):
-        return {name: value for name, value in ahead.items() if name.startswith("pod_") or name == "asked"}
-    return _ask_one_of(step, work, _try_out)
+def verify_kubernetes(step: steps.VerifyKubernetes, execution: Work) -> Facts:
+    """Run a test pod, unless an earlier step already has a test result."""
+    earlier_facts = execution.facts_of("start-ahead") or {}
+    if earlier_facts.get("pod_ran_at") or earlier_facts.get("pod_refused"):
+        return {name: value for name, value in earlier_facts.items() if name.startswith("pod_") or name == "asked"}
+    return _ask_one_of(step, execution, _try_out)
 
 
-def _try_out(asked: _Asked) -> Facts:
-    work = asked.work
-    name = f"etcd-dr-{work.recovery_id.lower()}"
-    limits = work.limits
+def _try_out(poller: _Asked) -> Facts:
+    execution = poller.work
+    name = f"etcd-dr-{execution.recovery_id.lower()}"
+    limits = execution.limits
 
-    def try_out(server: ApiServer) -> Facts:
+    def advance_test(server: ApiServer) -> Facts:
         trial = server.try_out(name, deadline=limits.call_deadline)
         if trial.missing:
             raise NotYet(trial.missing)
         if trial.refused:
             return {"pod_refused": trial.refused}
-        return {"pod_ran_on": trial.node, "pod_ran_at": work.context.clock.now().isoformat()}
+        return {"pod_ran_on": trial.node, "pod_ran_at": execution.context.clock.now().isoformat()}
 
-    facts = asked.until(try_out)
-    asked.until(lambda server: server.end_trial(name, deadline=limits.change_deadline))
+    facts = poller.until(advance_test)
+    poller.until(lambda server: server.end_trial(name, deadline=limits.change_deadline))
     return facts
 
 
-def await_nodes(step: steps.AwaitNodes, work: Work) -> Facts:
-    """Return once the control plane's nodes are ready and found by the pods; name other nodes that are silent."""
-    since = _restored_revision(work)
-    deadline = work.limits.call_deadline
+def await_nodes(step: steps.AwaitNodes, execution: Work) -> Facts:
+    """Wait until the control-plane nodes are ready and are endpoints of the `kubernetes` Service.
 
-    def look(server: ApiServer) -> Facts:
-        lacking = server.lacking(since=since, deadline=deadline)
-        if lacking:
-            raise NotYet("; ".join(lacking))
-        return {"silent_nodes": ", ".join(server.silent_nodes(since=since, deadline=deadline)) or None}
+    The result lists any nodes whose kubelets have not reported since the restore.
+    """
+    restored_revision = _restored_revision(execution)
+    deadline = execution.limits.call_deadline
 
-    def ask(asked: _Asked) -> Facts:
-        return asked.until(look) | _closed_webhooks(asked)
+    def check(server: ApiServer) -> Facts:
+        problems = server.lacking(since=restored_revision, deadline=deadline)
+        if problems:
+            raise NotYet("; ".join(problems))
+        return {"silent_nodes": ", ".join(server.silent_nodes(since=restored_revision, deadline=deadline)) or None}
 
-    return _ask_one_of(step, work, ask)
+    def query(poller: _Asked) -> Facts:
+        return poller.until(check) | _closed_webhooks(poller)
+
+    return _ask_one_of(step, execution, query)
 
 
-def _ask_one_of(step: steps.VerifyKubernetes | steps.AwaitNodes, work: Work, ask: Callable[[_Asked], Facts]) -> Facts:
-    """Ask the first API server that can be asked. What could not be asked by an earlier step is not tried again."""
+def _ask_one_of(
+    step: steps.VerifyKubernetes | steps.AwaitNodes, execution: Work, query: Callable[[_Asked], Facts]
+) -> Facts:
+    """Run `query` on the first accessible API server, skipping servers that an earlier step could not access."""
     reasons = []
     for node in step.nodes:
-        earlier = (work.facts_of("await-api-server", node=node), work.facts_of("verify-kubernetes"))
-        known = next((str(facts["not_asked"]) for facts in earlier if facts and facts.get("not_asked")), "")
-        if known:
-            reasons.append(known)
+        earlier = (execution.facts_of("await-api-server", node=node), execution.facts_of("verify-kubernetes"))
+        earlier_reason = next((str(facts["not_asked"]) for facts in earlier if facts and facts.get("not_asked")), "")
+        if earlier_reason:
+            reasons.append(earlier_reason)
             continue
         try:
-            with _api_server(node, work, seconds=step.deadline_seconds) as asked:
-                return ask(asked) | {"asked": node}
+            with _api_server(node, execution, seconds=step.deadline_seconds) as poller:
+                return query(poller) | {"asked": node}
         except _NotAsked as reason:
             reasons.append(str(reason))
     return {"not_asked": "; ".join(dict.fromkeys(reasons))}
 
 
 def _end_leases(server: ApiServer, work: Work) -> list[str]:
-    """End the leases that came with the data, whose holders this recovery stopped; return whose they were."""
-    since = _restored_revision(work)
+    """Release the restored leader election leases, and return the names of their components.
+
+    This is safe because the recovery has stopped the lease holders.
+    """
+    restored_revision = _restored_revision(work)
     limits = work.limits
-    ended = []
+    released = []
     for component in _LEADERS:
-        lead = server.lead(component, deadline=limits.call_deadline)
-        if lead is not None and lead.revision <= since and server.end_lead(lead, deadline=limits.change_deadline):
-            ended.append(component)
-    return ended
+        lease = server.lead(component, deadline=limits.call_deadline)
+        if (
+            lease is not None
+            and lease.revision <= restored_revision
+            and server.end_lead(lease, deadline=limits.change_deadline)
+        ):
+            released.append(component)
+    return released
 
 
-def _restored_revision(work: Work) -> int:
-    """Return the revision that the new cluster began with; 0 where this recovery made none."""
-    verified = work.facts_of("verify-cluster") if work.plan.expected is not None else None
+def _restored_revision(execution: Work) -> int:
+    """Return the new cluster's initial revision, or 0 if the recovery did not create a new cluster."""
+    verified = execution.facts_of("verify-cluster") if execution.plan.expected is not None else None
     revision = (verified or {}).get("current_revision")
     return revision if isinstance(revision, int) else 0
 
 
-def _closed_webhooks(asked: _Asked) -> Facts:
-    """Return what to do about webhooks that refuse everything; what cannot be asked costs nothing."""
+def _closed_webhooks(poller: _Asked) -> Facts:
+    """Return advice about unavailable admission webhooks that block requests. API errors are ignored."""
     try:
-        found = asked.server.closed_webhooks(deadline=asked.work.limits.change_deadline)
+        webhooks = poller.server.closed_webhooks(deadline=poller.work.limits.change_deadline)
     except KubernetesError:
         return {}
-    if not found:
+    if not webhooks:
         return {}
-    told = closed_webhooks(found)
-    return {"closed_webhooks": hint(f"{told.summary[:1].upper()}{told.summary[1:]}.", told.after)}
+    difference = closed_webhooks(webhooks)
+    return {"closed_webhooks": hint(f"{difference.summary[:1].upper()}{difference.summary[1:]}.", difference.after)}

@@ -1,12 +1,10 @@
-"""Steps that change a running cluster: members removed, added and promoted, history compacted, alarms disarmed.
+"""Recovery steps that change a running cluster: membership changes, compaction, defragmentation and disarming alarms.
 
-- Each exists once, over `MemberAccess`. There are two ways to a member, etcd's own API and the machine API of its
-  node (Talos), and which is taken follows from what a step names: endpoints, or nodes.
-- For what Talos has no call at all (history is compacted, hashes are asked for, keys are written) there is etcd's own
-  API, where its certificates are configured beside Talos: `Work.through_etcd`.
-- A member is found by its id or its peer URLs, never by the order of calls: each of these may be repeated.
-- An alarm NOSPACE is disarmed only where there is room, or the next write would raise it again. That is tried with a
-  write afterwards, or, where nothing can be written, told by the size of the databases.
+- `RecoveryMemberClient` uses the etcd API if a step lists endpoints, and the Talos API if it lists nodes.
+- The Talos API cannot compact, hash or write keys. These operations require etcd client certificates.
+- The steps are idempotent, because they look up members by ID or peer URLs.
+- A NOSPACE alarm returns on the next write unless space has been freed. A later test write checks this. If the etcd API
+  is unavailable, the database sizes are checked before the alarm is disarmed.
 """
 
 from __future__ import annotations
@@ -33,23 +31,29 @@ from etcd_dr.workflows.recovery.talos_steps import has_failed, is_serving, look_
 from etcd_dr.workflows.recovery.work import NotYet, RecoveryLimits, Work
 
 PASSES = ("unhealthy", "not-ready", "id-removed", "exists", "not-found", "not-learner")
-"""Refusals after which the list is looked at again: etcd is not ready for the change yet, or, by the last three, it is
-done: a call that an election cut off may come through after the list was read."""
+"""Error reasons after which a membership change is retried with a fresh member list.
+
+The first three mean that etcd is not ready. The last three mean that the change is already applied, which happens if a
+request interrupted by a leader election commits after the list was read.
+"""
 _START_AGAIN_EVERY = 3.0
 _STARTS_AGAIN = 5
 _QUIET_LOOKS = 4
-_MOST_LOOKS = 2400  # ten minutes
+_MOST_LOOKS = 2400  # Ten minutes at the default poll interval.
 _NOT_FULL: Facts = {"skipped": "the database is within its quota, and there is no NOSPACE alarm"}
 
 
 @dataclass(frozen=True, slots=True)
 class _ByEtcd:
-    """What changes the cluster takes a connection of its own. Errors are as in ports.etcd.EtcdMember."""
+    """Accesses a member through the etcd API, using a separate admin connection for changes.
+
+    Methods raise the same errors as `EtcdMember`.
+    """
 
     work: Work
     member: EtcdMember
     disarms_all_at_once: ClassVar[bool] = False
-    """Whether `disarm` ends every alarm of the cluster, whatever it is given."""
+    """Whether `disarm` ignores its argument and clears every alarm in the cluster."""
 
     @property
     def place(self) -> str:
@@ -59,7 +63,7 @@ class _ByEtcd:
         return self.member.status(deadline=deadline)
 
     def serving(self) -> MemberStatus:
-        """Return its status where it serves. Raises NotYet with what is missing, NodeFault where waiting is no use."""
+        """Return the member's status. Raises EtcdError if a voting member cannot serve a linearizable read."""
         deadline = self.work.limits.call_deadline
         status = self.member.status(deadline=deadline)
         if not status.is_learner:
@@ -70,9 +74,10 @@ class _ByEtcd:
         return self.member.member_list(linearizable=True, deadline=self.work.limits.call_deadline).members
 
     def has_quorum(self) -> bool:
-        """Whether it has the quorum of this recovery's cluster. Raises where it has none.
+        """Return whether the member has quorum in the cluster being recovered.
 
-        A node that began a cluster of its own has a quorum, too, and must not be asked to change this one.
+        Return False if it has quorum in a different cluster, such as one that its node bootstrapped separately. Raises
+        EtcdError if it has no quorum.
         """
         deadline = self.work.limits.call_deadline
         cluster_id = self.work.cluster_id
@@ -103,7 +108,7 @@ class _ByEtcd:
 
 @dataclass(frozen=True, slots=True)
 class _ByNode:
-    """os:operator is enough for all of it. Talos tells no cluster id."""
+    """Accesses a member through the Talos API, which requires the os:operator role and does not report cluster IDs."""
 
     work: Work
     place: str
@@ -114,6 +119,7 @@ class _ByNode:
         return self.node.etcd_status(deadline=deadline)
 
     def serving(self) -> MemberStatus:
+        """Return the member's status. Raises NotYet if it is not serving, and NodeFault if it failed to join."""
         talos = look_at_node(self.work, self.place)
         if has_failed(talos):
             raise NodeFault(
@@ -137,7 +143,7 @@ class _ByNode:
         return status
 
     def members(self) -> tuple[Member, ...]:
-        """Its own etcd is asked, which reads the list through the quorum."""
+        """Return the member list from the node's local etcd. The read requires quorum."""
         return self.node.etcd_members(local=True, deadline=self.work.limits.call_deadline)
 
     def has_quorum(self) -> bool:
@@ -146,7 +152,7 @@ class _ByNode:
     def alarms(self) -> tuple[Alarm, ...]:
         return self.node.etcd_alarms(deadline=self.work.limits.change_deadline)
 
-    def disarm(self, alarms: Sequence[Alarm]) -> None:  # noqa: ARG002 - Talos' call knows no single one
+    def disarm(self, alarms: Sequence[Alarm]) -> None:  # noqa: ARG002 - Talos can only disarm all alarms
         self.node.disarm_alarms(deadline=self.work.limits.change_deadline)
 
     def remove(self, member_id: int) -> None:
@@ -160,176 +166,183 @@ class _ByNode:
 
 
 MemberAccess = _ByEtcd | _ByNode
-"""One member, asked and changed. Deadlines that are not named are the recovery's."""
+"""A client for one etcd member. Methods without a `deadline` parameter use the recovery's timeouts."""
 
 
 @contextmanager
-def member_at(place: str, step: steps.MemberStep, work: Work) -> Iterator[MemberAccess]:
-    """Lend the member at one of the step's places; nothing is asked yet."""
+def member_at(address: str, step: steps.MemberStep, execution: Work) -> Iterator[MemberAccess]:
+    """Yield a client for the member at an etcd endpoint or Talos node, without sending a request."""
     if step.through_nodes:
-        with work.talos(place) as node:
-            yield _ByNode(work, place, node)
+        with execution.talos(address) as node:
+            yield _ByNode(execution, address, node)
     else:
-        with work.member(place) as member:
-            yield _ByEtcd(work, member)
+        with execution.member(address) as member:
+            yield _ByEtcd(execution, member)
 
 
 @contextmanager
-def member_with_quorum(step: steps.MemberStep, work: Work) -> Iterator[MemberAccess]:
-    """Lend the first of the step's members, or of all that are configured, that has the quorum of this cluster.
+def member_with_quorum(step: steps.MemberStep, execution: Work) -> Iterator[MemberAccess]:
+    """Yield a client for the first member that has quorum in the cluster being recovered.
 
-    Raises AccessDenied where any of them said so: it helps more than what one that is down says. Else what the last
-    one said.
+    The step's addresses are tried, or all configured endpoints if it has none. If all fail, the last error is raised,
+    except that AccessDenied takes precedence because it is more useful to the user.
     """
     failure: EtcdError | None = None
-    for place in step.places or work.ports.connector.endpoints:
-        with member_at(place, step, work) as member:
+    for address in step.places or execution.ports.connector.endpoints:
+        with member_at(address, step, execution) as member:
             try:
                 if not member.has_quorum():
                     continue
             except EtcdError as error:
-                failure = failure if isinstance(failure, AccessDenied) else error
+                if not isinstance(failure, AccessDenied):
+                    failure = error
                 continue
             yield member
             return
     raise failure or RecoveryError(
-        f"none of the configured endpoints belongs to etcd cluster {id_text(work.cluster_id or 0)}",
-        subject=work.plan.cluster,
+        f"none of the configured endpoints belongs to etcd cluster {id_text(execution.cluster_id or 0)}",
+        subject=execution.plan.cluster,
         next_step=hint("Check which cluster responds at each endpoint:", ShellCommand("etcd-dr members")),
     )
 
 
-def remove_member(step: steps.RemoveMember, work: Work) -> Facts:
-    """Remove the member where it is still listed."""
+def remove_member(step: steps.RemoveMember, execution: Work) -> Facts:
+    """Remove the member from the cluster if it is still in the member list."""
     member_id = parse_id_text(step.member_id)
     if member_id is None:
-        raise RecoveryError(f"{step.member_id!r} is not a valid member ID", subject=work.recovery_id)
-    was_there = _remove(step, work, lambda member: member.id == member_id)
-    # Journals of Talos have had the second name since they were first written: programs read it.
-    return {"was_there": was_there, **({"was_listed": was_there} if step.through_nodes else {})}
+        raise RecoveryError(f"{step.member_id!r} is not a valid member ID", subject=execution.recovery_id)
+    was_listed = _remove(step, execution, lambda member: member.id == member_id)
+    facts: Facts = {"was_there": was_listed}
+    if step.through_nodes:
+        facts["was_listed"] = was_listed  # Programs that read Talos recovery journals rely on this key.
+    return facts
 
 
-def update_peer_urls(step: steps.UpdatePeerUrls, work: Work) -> Facts:
-    """Change the member's peer URLs in the list; changed already is success."""
+def update_peer_urls(step: steps.UpdatePeerUrls, execution: Work) -> Facts:
+    """Update the member's peer URLs, unless they are already correct."""
     member_id = parse_id_text(step.member_id)
 
     def update() -> Facts:
-        with member_with_quorum(step, work) as asked:
-            listed = next((member for member in asked.members() if member.id == member_id), None)
-            if listed is None:
-                raise _not_listed(step.member, work)
-            if not _has_urls(listed, step.peer_urls):
-                with work.admin(asked.place) as admin:
-                    admin.update_member(listed.id, step.peer_urls, deadline=work.limits.change_deadline)
-            return {"before": ", ".join(listed.peer_urls)}
+        with member_with_quorum(step, execution) as client:
+            existing = next((member for member in client.members() if member.id == member_id), None)
+            if existing is None:
+                raise _not_listed(step.member, execution)
+            if not _has_urls(existing, step.peer_urls):
+                with execution.admin(client.place) as admin:
+                    admin.update_member(existing.id, step.peer_urls, deadline=execution.limits.change_deadline)
+            return {"before": ", ".join(existing.peer_urls)}
 
-    return work.retry(update)
+    return execution.retry(update)
 
 
-def add_learner(step: steps.AddLearner, work: Work) -> Facts:
-    """Add the learner; one that an earlier call added is kept. Raises RecoveryError where a voter has its URLs.
+def add_learner(step: steps.AddLearner, execution: Work) -> Facts:
+    """Add a learner unless it already exists. Raises RecoveryError if a voting member has the same peer URLs.
 
-    A voter that lost its data must never come back under its old id: it may vote against what it agreed to before.
+    A voter that lost its data must never rejoin with its old ID, because it could contradict its earlier votes.
     """
 
     def add() -> Facts:
-        with member_with_quorum(step, work) as asked:
-            found = _listed(asked, step.peer_urls)
-            if found is not None and not found.is_learner:
+        with member_with_quorum(step, execution) as client:
+            existing = _listed(client, step.peer_urls)
+            if existing is not None and not existing.is_learner:
                 raise RecoveryError(
-                    f"cannot add the learner because voting member {found.label} ({id_text(found.id)}) already uses "
+                    f"cannot add the learner because voting member {existing.label} ({id_text(existing.id)}) already uses "
                     "its peer URLs",
-                    subject=work.plan.cluster,
+                    subject=execution.plan.cluster,
                     next_step=hint(
                         "The old member must be removed first, because a voting member cannot safely rejoin without "
                         "its data. Abort this recovery, then create a new plan:",
-                        ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
+                        ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
                         ShellCommand("etcd-dr recover plan"),
                     ),
                 )
-            if found is not None:
-                return {"member_id": id_text(found.id), "was_there": True}
-            with work.admin(asked.place) as admin:
-                member = admin.add_learner(step.peer_urls, deadline=work.limits.change_deadline)
+            if existing is not None:
+                return {"member_id": id_text(existing.id), "was_there": True}
+            with execution.admin(client.place) as admin:
+                member = admin.add_learner(step.peer_urls, deadline=execution.limits.change_deadline)
             return {"member_id": id_text(member.id), "was_there": False}
 
-    return work.retry(add, refusals=PASSES)
+    return execution.retry(add, refusals=PASSES)
 
 
-def remove_learner(step: steps.AddLearner, work: Work) -> Facts:
-    """Remove the learner that was added; one that votes already stays: the cluster would lose a member."""
-    return {"removed": _remove(step, work, lambda member: member.is_learner and _has_urls(member, step.peer_urls))}
+def remove_learner(step: steps.AddLearner, execution: Work) -> Facts:
+    """Remove the learner that the step added, unless it has since become a voting member."""
+    return {"removed": _remove(step, execution, lambda member: member.is_learner and _has_urls(member, step.peer_urls))}
 
 
-def promote_learner(step: steps.PromoteLearner, work: Work) -> Facts:
-    """Promote as soon as etcd says that the learner has caught up, and it runs.
+def promote_learner(step: steps.PromoteLearner, execution: Work) -> Facts:
+    """Promote the learner once it is running and has caught up with the leader.
 
-    A leader judges by how far a learner came, also after that one has ended (server.go, isLearnerReady); as a voter
-    that is down it would count against the quorum.
+    The leader checks only replication progress, even if the learner has exited (server.go, isLearnerReady). Promoting a
+    stopped learner would put quorum at risk.
     """
-    joining = _JoiningProcess(step, work)
+    joining = _JoiningProcess(step, execution)
 
     def promote() -> Facts:
-        with member_with_quorum(step, work) as asked:
-            found = _listed(asked, step.peer_urls)
-            if found is None:
-                raise _not_listed(step.member, work)
-            if found.is_learner:
+        with member_with_quorum(step, execution) as client:
+            member = _listed(client, step.peer_urls)
+            if member is None:
+                raise _not_listed(step.member, execution)
+            if member.is_learner:
                 joining.demand_running()
-                with work.admin(_leader_of(asked, work)) as admin:
-                    admin.promote(found.id, deadline=work.limits.change_deadline)
-            return {"member_id": id_text(found.id)}
+                with execution.admin(_leader_of(client, execution)) as admin:
+                    admin.promote(member.id, deadline=execution.limits.change_deadline)
+            return {"member_id": id_text(member.id)}
 
-    return work.retry(promote, refusals=PASSES, seconds=step.deadline_seconds)
+    return execution.retry(promote, refusals=PASSES, seconds=step.deadline_seconds)
 
 
-def _leader_of(asked: MemberAccess, work: Work) -> str:
-    """Return the configured endpoint of this member's leader; its own where none answers as that.
+def _leader_of(client: MemberAccess, execution: Work) -> str:
+    """Return the leader's configured endpoint, or the client's endpoint if the leader cannot be found.
 
-    A follower passes a promotion on without the login of a client certificate, and in older releases without any
-    (etcd-io/etcd#20757): where etcd has users, it is then never done.
+    A follower forwards a promotion without the client certificate's identity, and older releases forward no credentials
+    at all (etcd-io/etcd#20757). A forwarded promotion can therefore fail if authentication is enabled.
     """
-    deadline = work.limits.call_deadline
-    leader_id = asked.status(deadline=deadline).leader_id
-    for endpoint in dict.fromkeys((asked.place, *work.ports.connector.endpoints)):
-        with suppress(EtcdError), work.member(endpoint) as member:
+    deadline = execution.limits.call_deadline
+    leader_id = client.status(deadline=deadline).leader_id
+    for endpoint in dict.fromkeys((client.place, *execution.ports.connector.endpoints)):
+        with suppress(EtcdError), execution.member(endpoint) as member:
             if member.status(deadline=deadline).member_id == leader_id:
                 return endpoint
-    return asked.place
+    return client.place
 
 
-def remove_promoted(step: steps.PromoteLearner, work: Work) -> Facts:
-    """Remove the member that was promoted: its node is about to get its old data back, or none."""
-    return {"removed": _remove(step, work, lambda member: _has_urls(member, step.peer_urls))}
+def remove_promoted(step: steps.PromoteLearner, execution: Work) -> Facts:
+    """Remove the promoted member, because the abort is about to revert its data directory."""
+    return {"removed": _remove(step, execution, lambda member: _has_urls(member, step.peer_urls))}
 
 
 class _JoiningProcess:
-    """Starts the etcd that joins again where it has ended.
+    """Restarts the etcd process of a joining member if it exits.
 
-    It asks the first member that answers for the member list, and ends with "member count is unequal" where that one
-    has not applied the addition yet (server/etcdserver/bootstrap.go). Not everything that runs etcd starts it again.
+    A joining member reads the member list from the first peer that responds. It exits with "member count is unequal" if
+    that peer has not applied the addition yet (server/etcdserver/bootstrap.go). Not every service manager restarts it.
     """
 
     def __init__(self, step: steps.PromoteLearner, work: Work) -> None:
         self._work = work
-        before = itertools.takewhile(lambda each: each.id != step.id, work.plan.steps)
-        starts = [s for s in before if isinstance(s, steps.StartEtcd) and step.member in (s.joins or {})]
+        earlier_steps = itertools.takewhile(lambda planned: planned.id != step.id, work.plan.steps)
+        starts = [
+            earlier
+            for earlier in earlier_steps
+            if isinstance(earlier, steps.StartEtcd) and step.member in (earlier.joins or {})
+        ]
         self._start = starts[-1] if starts else None
         self._again = 0
         self._next_start = work.context.clock.monotonic() + _START_AGAIN_EVERY
 
     def demand_running(self) -> None:
-        """Raise NotYet where it does not run now, and start it again now and then.
+        """Raise NotYet if etcd has exited, and restart it if the restart interval has passed.
 
-        Raises NodeFault where it has ended again and again. A node that cannot be looked at is no reason to wait.
+        Raises NodeFault after too many restarts. If the node cannot be inspected, etcd is assumed to be running.
         """
-        work = self._work
+        execution = self._work
         start = self._start
-        node_state = look_if_ended(start.node, work) if start is not None else None
+        node_state = look_if_ended(start.node, execution) if start is not None else None
         if start is None or node_state is None:
             return
-        clock = work.context.clock
-        deadline = work.limits.node_deadline
+        clock = execution.context.clock
+        deadline = execution.limits.node_deadline
         if clock.monotonic() >= self._next_start:
             if self._again == _STARTS_AGAIN:
                 message = f"etcd failed to join the cluster after {1 + self._again} attempts, and exited each time"
@@ -339,170 +352,175 @@ class _JoiningProcess:
                     next_step="Fix the problem that prevents etcd from starting, then resume the recovery.",
                 )
             self._again += 1
-            work.node(start.node).start_etcd(recovery_id=work.recovery_id, joins=start.joins, deadline=deadline)
+            execution.node(start.node).start_etcd(
+                recovery_id=execution.recovery_id, joins=start.joins, deadline=deadline
+            )
             self._next_start = clock.monotonic() + _START_AGAIN_EVERY
         raise NotYet(f"{start.node}: the joining member exited and is being restarted")
 
 
-def _listed(asked: MemberAccess, peer_urls: Sequence[str]) -> Member | None:
-    return next((member for member in asked.members() if _has_urls(member, peer_urls)), None)
+def _listed(client: MemberAccess, peer_urls: Sequence[str]) -> Member | None:
+    return next((member for member in client.members() if _has_urls(member, peer_urls)), None)
 
 
 def _has_urls(member: Member, peer_urls: Sequence[str]) -> bool:
     return set(member.peer_urls) == set(peer_urls)
 
 
-def _not_listed(name: str, work: Work) -> RecoveryError:
-    return RecoveryError(f"member {name} is no longer in the member list", subject=work.plan.cluster)
+def _not_listed(name: str, execution: Work) -> RecoveryError:
+    return RecoveryError(f"member {name} is no longer in the member list", subject=execution.plan.cluster)
 
 
-def _remove(step: steps.MemberStep, work: Work, is_meant: Callable[[Member], bool]) -> bool:
-    """Remove the member that is meant, and return whether it was listed at the first look."""
-    was_there = False
+def _remove(step: steps.MemberStep, execution: Work, matches: Callable[[Member], bool]) -> bool:
+    """Remove the matching members, and return whether any were found."""
+    was_listed = False
 
     def remove() -> None:
-        nonlocal was_there
-        with member_with_quorum(step, work) as asked:
-            for member in filter(is_meant, asked.members()):
-                was_there = True
-                asked.remove(member.id)
+        nonlocal was_listed
+        with member_with_quorum(step, execution) as client:
+            for member in filter(matches, client.members()):
+                was_listed = True
+                client.remove(member.id)
 
-    work.retry(remove, refusals=PASSES)
-    return was_there
+    execution.retry(remove, refusals=PASSES)
+    return was_listed
 
 
-def compact_history(step: steps.CompactHistory, work: Work) -> Facts:
-    """Compact to the revision that is current now, where etcd's own API can be asked."""
-    through_etcd = work.through_etcd()
-    if through_etcd is None:
+def compact_history(step: steps.CompactHistory, execution: Work) -> Facts:
+    """Compact the history up to the current revision, if the etcd API is configured."""
+    etcd_execution = execution.through_etcd()
+    if etcd_execution is None:
         return {
             "was_compacted": False,
             "why": "no etcd client certificates are configured, and the Talos API does not support compaction",
         }
 
     def compact() -> Facts:
-        with member_with_quorum(step, through_etcd) as asked:
-            if _has_room(asked, work):
+        with member_with_quorum(step, etcd_execution) as client:
+            if _has_room(client, execution):
                 return dict(_NOT_FULL)
-            with through_etcd.member(asked.place) as member, through_etcd.admin(asked.place) as admin:
-                revision = member.read(linearizable=True, deadline=work.limits.call_deadline)
-                admin.compact(revision, deadline=10 * work.limits.change_deadline)
+            with etcd_execution.member(client.place) as member, etcd_execution.admin(client.place) as admin:
+                revision = member.read(linearizable=True, deadline=execution.limits.call_deadline)
+                admin.compact(revision, deadline=10 * execution.limits.change_deadline)
         return {"was_compacted": True, "revision": revision}
 
-    return through_etcd.retry(compact)
+    return etcd_execution.retry(compact)
 
 
-def _has_room(member: MemberAccess, work: Work) -> bool:
-    """Whether the data of a new cluster came with room, which could not be known before.
+def _has_room(member: MemberAccess, execution: Work) -> bool:
+    """Return whether this is a newly restored cluster whose database fits its quota.
 
-    A stopped member's has the alarm NOSPACE where it has none. What the log of changes was put behind is looked at by
-    its size.
+    This cannot always be determined during planning. Data from a surviving member includes a NOSPACE alarm if it is
+    full. Other data, such as a snapshot with replayed changes, is also checked by size.
     """
-    if work.plan.expected is None or any(alarm.kind == "NOSPACE" for alarm in member.alarms()):
+    if execution.plan.expected is None or any(alarm.kind == "NOSPACE" for alarm in member.alarms()):
         return False
-    if work.plan.source is None or work.plan.source.kind == "survivor":
+    if execution.plan.source is None or execution.plan.source.kind == "survivor":
         return True
-    size = member.status(deadline=work.limits.call_deadline).db_size_bytes
-    return size < DEFAULT_QUOTA_BYTES * NEARLY_FULL
+    size_bytes = member.status(deadline=execution.limits.call_deadline).db_size_bytes
+    return size_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL
 
 
-def defragment_member(step: steps.DefragmentMember, work: Work) -> Facts:
-    """Rewrite the member's database once a compaction has ended there, and return its size before and after."""
-    limits = work.limits
-    sizes = list[int]()
-    [place] = step.places
+def defragment_member(step: steps.DefragmentMember, execution: Work) -> Facts:
+    """Wait for any compaction to finish, defragment the member, and return its database size before and after."""
+    limits = execution.limits
+    sizes: list[int] = []
+    [address] = step.places
 
     def defragment() -> Facts:
-        with member_at(place, step, work) as member:
-            if _has_room(member, work):
+        with member_at(address, step, execution) as member:
+            if _has_room(member, execution):
                 return dict(_NOT_FULL)
             member_id = member.pin(step.member)
-            await_compaction(member.status, work.ports.pause, limits)
+            await_compaction(member.status, execution.ports.pause, limits)
             sizes.append(member.status(deadline=limits.call_deadline).db_size_bytes)
             member.defragment(member_id, deadline=limits.defragment_deadline(sizes[-1]))
             after = member.status(deadline=limits.change_deadline).db_size_bytes
         return {"before_bytes": sizes[0], "after_bytes": after}
 
-    return work.retry(defragment)
+    return execution.retry(defragment)
 
 
 def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: RecoveryLimits) -> None:
-    """Return when no more room becomes free: a member compacts in the background, also after it started from a snapshot.
+    """Wait until the member's in-use database size stops shrinking.
 
-    What is freed after the defragmentation would stay in the file. A member that does not tell its use is not waited
-    for.
+    etcd compacts in the background, including after a restore, and defragmentation cannot reclaim space that is freed
+    later. Return immediately if the member does not report its in-use size.
     """
-    least = None
-    quiet_looks = 0
+    min_in_use = None
+    stable_polls = 0
     for _ in range(_MOST_LOOKS):
         in_use = status(deadline=limits.call_deadline).db_in_use_bytes
         if in_use is None:
             return
-        quiet_looks = quiet_looks + 1 if least is not None and in_use >= least else 0
-        if quiet_looks == _QUIET_LOOKS:
+        stable_polls = stable_polls + 1 if min_in_use is not None and in_use >= min_in_use else 0
+        if stable_polls == _QUIET_LOOKS:
             return
-        least = in_use if least is None else min(least, in_use)
+        min_in_use = in_use if min_in_use is None else min(min_in_use, in_use)
         pause(limits.look_again_seconds)
 
 
-def disarm_alarms(step: steps.DisarmAlarms, work: Work) -> Facts:
-    """Disarm the alarms of the named kinds, whichever member they name, and look that they stay away.
+def disarm_alarms(step: steps.DisarmAlarms, execution: Work) -> Facts:
+    """Disarm the planned kinds of alarms on all members, and check that they do not return.
 
-    Raises VerificationFailed where others would go with them, or where there is still no room.
+    Raises VerificationFailed if other alarms would also be disarmed, a database is still full, or an alarm returns.
     """
     kinds = set(step.alarm_kinds)
-    disarmed = dict[str, None]()
+    disarmed: dict[str, None] = {}  # Used as an ordered set.
 
     def disarm() -> None:
-        with member_with_quorum(step, work) as member:
-            raised = member.alarms()
-            meant = [alarm for alarm in raised if alarm.kind in kinds]
-            if not meant:
+        with member_with_quorum(step, execution) as member:
+            active = member.alarms()
+            selected = [alarm for alarm in active if alarm.kind in kinds]
+            if not selected:
                 return
-            others = sorted({alarm.kind for alarm in raised} - kinds)
+            others = sorted({alarm.kind for alarm in active} - kinds)
             if others and member.disarms_all_at_once:
                 raise VerificationFailed(
                     f"cannot disarm the alarms because Talos would also disarm the new {' and '.join(others)} "
                     f"{for_count(len(others), 'alarm', 'alarms')}, which the plan does not cover",
-                    subject=work.plan.cluster,
+                    subject=execution.plan.cluster,
                     next_step=hint(
                         "Abort this recovery, then create a new plan:",
-                        ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
+                        ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
                         ShellCommand("etcd-dr recover plan"),
                     ),
                 )
-            if any(alarm.kind == "NOSPACE" for alarm in meant) and work.through_etcd() is None:
-                _check_room(step, work)
-            disarmed.update({f"{alarm.kind}:{alarm.member_id:x}": None for alarm in meant})
-            member.disarm(meant)
-            if left := sorted({alarm.kind for alarm in member.alarms()} & kinds):
+            if any(alarm.kind == "NOSPACE" for alarm in selected) and execution.through_etcd() is None:
+                _check_room(step, execution)
+            disarmed.update({f"{alarm.kind}:{alarm.member_id:x}": None for alarm in selected})
+            member.disarm(selected)
+            if remaining := sorted({alarm.kind for alarm in member.alarms()} & kinds):
                 raise VerificationFailed(
-                    f"alarms were raised again immediately after they were disarmed: {', '.join(left)}",
-                    subject=work.plan.cluster,
+                    f"alarms were raised again immediately after they were disarmed: {', '.join(remaining)}",
+                    subject=execution.plan.cluster,
                     next_step=hint(
                         "Fix the cause of the alarms, then resume the recovery:",
-                        ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+                        ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
                     ),
                 )
 
-    work.retry(disarm)
+    execution.retry(disarm)
     return {"disarmed": ", ".join(disarmed)}
 
 
-def _check_room(step: steps.DisarmAlarms, work: Work) -> None:
-    """Raise VerificationFailed for a database that is full. Without os:reader etcd's default quota counts."""
-    deadline = work.limits.call_deadline
+def _check_room(step: steps.DisarmAlarms, execution: Work) -> None:
+    """Raise VerificationFailed if a Talos node's database is nearly at its quota.
+
+    etcd's default quota is assumed if the client lacks the os:reader role.
+    """
+    deadline = execution.limits.call_deadline
     for name in step.places:
-        with work.talos(name) as node:
-            size = node.etcd_status(deadline=deadline).db_size_bytes
+        with execution.talos(name) as node:
+            size_bytes = node.etcd_status(deadline=deadline).db_size_bytes
             try:
                 spec = node.resource(ETCD_SPEC, "etcd", deadline=deadline)
             except AccessDenied:
                 spec = None
         quota = etcd_quota_bytes(spec.spec if spec is not None else None)
-        if size >= quota * NEARLY_FULL:
+        if size_bytes >= quota * NEARLY_FULL:
             raise VerificationFailed(
-                f"the database still uses {size >> 20} MiB of its {quota >> 20} MiB quota, so the next write would "
+                f"the database still uses {size_bytes >> 20} MiB of its {quota >> 20} MiB quota, so the next write would "
                 "raise the alarm again",
                 subject=name,
                 next_step=hint(
@@ -513,7 +531,7 @@ def _check_room(step: steps.DisarmAlarms, work: Work) -> None:
                     "at a time:",
                     ShellCommand(f"talosctl -n {name} edit machineconfig"),
                     "After you increase the quota, resume the recovery:",
-                    ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+                    ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
                 ),
-                context={"db_size_bytes": size, "quota_bytes": quota},
+                context={"db_size_bytes": size_bytes, "quota_bytes": quota},
             )

@@ -1,16 +1,12 @@
-"""Look at everything that a recovery could rest on, propose every option, and make the plan of one. Read-only.
+"""Assess a cluster, propose recovery methods and create a plan, without changing anything.
 
-1. The nodes, the store and the live members are looked at side by side, each with a deadline; what hangs or fails is a
-   value in what was gathered.
-2. Where enough members answer to elect a leader and one of them knows none, they are looked at again for a while: an
-   election passes by itself, and what is judged during one would call for another option.
-3. Where the store, or a member that does not answer, has more than the cluster that serves, the members are looked at
-   once more: that may have been written meanwhile.
-4. Members that answer are asked for their hashes, where that harms none or something hints at differences.
-5. The log of changes is read up to the moment that would be restored (`LogReader`).
-6. The rules judge and propose (domain/recovery).
-
-Time and randomness come from the context: each plan has an id and a token of its own.
+1. Query the nodes, the store and the members concurrently. Timeouts and errors are recorded as results.
+2. If a leader election may be in progress, wait for it, because it would lead to the wrong recommendation.
+3. If the store or an unreachable member is ahead of the running cluster, query the members again to rule out a
+   concurrent write.
+4. Read the members' hashes if that is harmless or there are signs of divergence.
+5. Read the change log up to the restore point (`RecoveryLogReader`).
+6. Apply the rules in `domain/recovery` to evaluate the cluster and propose recovery methods.
 """
 
 from __future__ import annotations
@@ -85,20 +81,21 @@ Value = TypeVar("Value")
 _GRACE_SECONDS = 1.0
 _LOOK_AGAIN_SECONDS = 0.5
 _ELECTION_SECONDS = 10.0
-"""etcd elects within one or two election timeouts, which are a second unless configured otherwise."""
+"""An election takes one or two election timeouts, which default to one second each."""
 _STORE_SECONDS = 180.0
-"""Reading marker and catalogue, with every manifest: one of them may show the highest revision."""
+"""The timeout is long because every manifest must be read to find the highest revision."""
 _MOST_LATER_BYTES = 64 << 20
-"""How much of the log, as it is stored, is read for the list of what is given up: a day of a busy cluster."""
+"""The limit on stored change log bytes read to list discarded changes. It covers about a day of a busy cluster."""
 _FEED_SECONDS = 10.0
 _NEEDS_ITS_FILES = (Way.RESTORE, Way.REBUILD, Way.REPLACE)
 
 
 @dataclass(frozen=True, slots=True)
 class AssessPorts:
-    """What is looked at; None: not configured. `observer` and `connector` lead to the same endpoints.
+    """The data sources for a cluster assessment. A source is None if it is not configured.
 
-    `pause` waits between two looks during an election; None: one look is all. `server` as in `Gathered`.
+    `observer` and `connector` must use the same endpoints. If `pause` is None, the assessment does not wait for a
+    leader election to finish.
     """
 
     context: Context
@@ -113,7 +110,7 @@ class AssessPorts:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The assessment, and what it was made with."""
+    """A cluster assessment and the data that it is based on."""
 
     assessment: Assessment
     gathered: Gathered
@@ -130,85 +127,98 @@ def assess_cluster(
     statements: Mapping[str, Statement] | None = None,
     trusting: Callable[[Catalogue], Catalogue] = lambda catalogue: catalogue,
 ) -> Survey:
-    """Return what is there and what it means. `trusting` moves the snapshots among the others that a person trusts by their ids.
+    """Collect the state of the nodes, the members and the store, and assess the cluster.
 
-    Raises UsageError for a statement about a member that is not there, Cancelled, and what `trusting` raises.
+    `apply_trust` adds the snapshots that the user explicitly trusts to the catalog, and its errors propagate. Raises
+    UsageError if a statement refers to an unknown member, or Cancelled.
     """
     clock = ports.context.clock
-    plane = ports.control_plane
+    control_plane = ports.control_plane
     store = ports.store
-    lanes = Lanes(clock)
-    begun = clock.monotonic()
+    tasks = Lanes(clock)
+    started_at = clock.monotonic()
 
-    def ask_store(name: str, ask: Callable[[Archive], Value]) -> Callable[[], Answer[Value]]:
+    def query_store(name: str, query: Callable[[Archive], Value]) -> Callable[[], Answer[Value]]:
         if store is None:
             return lambda: NOT_ASKED
-        question = partial(ask, Archive(store, layout, ports.context))
-        silence = "timed out waiting for a response"
-        return _ask(lanes, name, question, silence=Failure("store.unreachable", silence), until=begun + _STORE_SECONDS)
+        bound_query = partial(query, Archive(store, layout, ports.context))
+        message = "timed out waiting for a response"
+        return _ask(
+            tasks, name, bound_query, silence=Failure("store.unreachable", message), until=started_at + _STORE_SECONDS
+        )
 
-    look_seconds = platform_named(plane.platform if plane else "").look_seconds
-    silence = Failure("etcd-dr.silent", f"no response within {look_seconds:g} s")
-    looks = []
-    for node in plane.nodes if plane else ():
-        look = partial(node.look, deadline=look_seconds)
-        looks.append((node, _ask(lanes, f"node {node.name}", look, silence=silence, until=begun + look_seconds)))
-    own_ids = ask_store("marker", _own_cluster_ids)
-    lock = ask_store("lock", _in_progress)
-    changes = ask_store("change log", read_change_log)
-    snapshots = ask_store("catalogue", read_catalogue)
-    seen = _observe(ports)
-    seen_nodes = tuple(NodeLook(node.name, node.place, answer()) for node, answer in looks)
-    marker = own_ids()
-    in_progress = lock()
-    catalogue = snapshots()
-    log = changes()
+    node_timeout = platform_named(control_plane.platform if control_plane else "").look_seconds
+    timeout_failure = Failure("etcd-dr.silent", f"no response within {node_timeout:g} s")
+    node_queries = []
+    for node in control_plane.nodes if control_plane else ():
+        inspect = partial(node.look, deadline=node_timeout)
+        node_queries.append(
+            (node, _ask(tasks, f"node {node.name}", inspect, silence=timeout_failure, until=started_at + node_timeout))
+        )
+    wait_for_marker = query_store("marker", _own_cluster_ids)
+    wait_for_lock = query_store("lock", _in_progress)
+    wait_for_log = query_store("change log", read_change_log)
+    wait_for_catalog = query_store("catalogue", read_catalogue)
+
+    observation = _observe(ports)
+    inspected_nodes = tuple(NodeLook(node.name, node.place, wait()) for node, wait in node_queries)
+    marker = wait_for_marker()
+    in_progress = wait_for_lock()
+    catalogue = wait_for_catalog()
+    log = wait_for_log()
     if catalogue.value is not None:
         catalogue = replace(catalogue, value=trusting(catalogue.value))
+
     known_ids = marker.value or ()
     stored = catalogue.value.snapshots if catalogue.value else ()
-    view = ClusterView.of(seen, expected_cluster_ids=known_ids)
-    asks_again = is_overtaken(view, stored, log.value, now=clock.now()) or is_behind_a_silent_one(view, seen_nodes)
-    if asks_again:
-        seen = _observe(ports)
+    view = ClusterView.of(observation, expected_cluster_ids=known_ids)
+    must_observe_again = is_overtaken(view, stored, log.value, now=clock.now()) or is_behind_a_silent_one(
+        view, inspected_nodes
+    )
+    if must_observe_again:
+        observation = _observe(ports)
+
     gathered = Gathered(
         cluster=layout.cluster,
-        platform=plane.platform if plane else "",
+        platform=control_plane.platform if control_plane else "",
         at=clock.now(),
-        observation=seen,
-        looks=seen_nodes,
+        observation=observation,
+        looks=inspected_nodes,
         catalogue=catalogue,
         marker_cluster_ids=known_ids,
         marker_problem=str(marker.failure or ""),
-        hashes=_hashes(ports, ClusterView.of(seen, expected_cluster_ids=known_ids), catalogue.value, lanes),
+        hashes=_hashes(ports, ClusterView.of(observation, expected_cluster_ids=known_ids), catalogue.value, tasks),
         statements=dict(statements or {}),
         in_progress=in_progress.value or "",
         log=log,
         server=ports.server,
-        is_observed_last=asks_again,
+        is_observed_last=must_observe_again,
     )
     return Survey(assess(gathered), gathered)
 
 
 def _ask(
-    lanes: Lanes, name: str, ask: Callable[[], Value], *, silence: Failure, until: float
+    tasks: Lanes, name: str, query: Callable[[], Value], *, silence: Failure, until: float
 ) -> Callable[[], Answer[Value]]:
-    """Ask in a thread of its own. What is returned waits for the answer `until` then, by the monotonic clock, else it is `silence`."""
-    came: list[Answer[Value]] = [Answer.failed(silence)]
+    """Start `query` in a thread, and return a function that waits for its result.
+
+    The result is `timeout_failure` if the query is still running shortly after the monotonic time `until`.
+    """
+    results: list[Answer[Value]] = [Answer.failed(silence)]
 
     def run() -> None:
         try:
-            came.append(Answer(ask()))
+            results.append(Answer(query()))
         except EtcdDrError as error:
-            came.append(Answer.failed(Failure.of(error)))
+            results.append(Answer.failed(Failure.of(error)))
 
-    lane = lanes.start(name, run)
+    task = tasks.start(name, run)
 
-    def answer() -> Answer[Value]:
-        lanes.wait([lane], until=until + _GRACE_SECONDS)
-        return came[-1]
+    def wait() -> Answer[Value]:
+        tasks.wait([task], until=until + _GRACE_SECONDS)
+        return results[-1]
 
-    return answer
+    return wait
 
 
 def _own_cluster_ids(archive: Archive) -> tuple[int, ...]:
@@ -218,100 +228,104 @@ def _own_cluster_ids(archive: Archive) -> tuple[int, ...]:
 
 
 def _in_progress(archive: Archive) -> str:
-    held = read_lock(archive)
-    if held is None:
+    lock = read_lock(archive)
+    if lock is None:
         return ""
     return hint(
-        f"Another recovery is unfinished (started by {held.by} at {held.since:%Y-%m-%d %H:%M:%S} UTC). You must "
+        f"Another recovery is unfinished (started by {lock.by} at {lock.since:%Y-%m-%d %H:%M:%S} UTC). You must "
         "finish or abort it before you start a new recovery. Check its progress:",
-        ShellCommand(f"etcd-dr recover status {held.recovery_id}"),
+        ShellCommand(f"etcd-dr recover status {lock.recovery_id}"),
     )
 
 
 def _observe(ports: AssessPorts) -> Observation:
     clock = ports.context.clock
-    ends_at = clock.monotonic() + _ELECTION_SECONDS
+    expires_at = clock.monotonic() + _ELECTION_SECONDS
     while ports.observer is not None:
-        seen = ports.observer.observe()
-        if ports.pause is None or not may_be_electing(ClusterView.of(seen)) or clock.monotonic() >= ends_at:
-            return seen
+        observation = ports.observer.observe()
+        if ports.pause is None or not may_be_electing(ClusterView.of(observation)) or clock.monotonic() >= expires_at:
+            return observation
         ports.pause(_LOOK_AGAIN_SECONDS)
     return Observation(clock.now(), ())
 
 
-def _hashes(ports: AssessPorts, view: ClusterView, catalogue: Catalogue | None, lanes: Lanes) -> tuple[MemberHash, ...]:
-    """Return the hashes of one moment; a member that does not answer is no evidence of anything."""
-    question = hash_question(view, catalogue.newest if catalogue else None)
+def _hashes(ports: AssessPorts, view: ClusterView, catalogue: Catalogue | None, tasks: Lanes) -> tuple[MemberHash, ...]:
+    """Return the members' hashes at a common revision, omitting members that do not respond."""
+    request = hash_question(view, catalogue.newest if catalogue else None)
     connector = ports.connector
-    if question is None or connector is None:
+    if request is None or connector is None:
         return ()
-    deadline = ports.limits.hash_deadline(question.largest_bytes)
+    deadline = ports.limits.hash_deadline(request.largest_bytes)
 
-    def ask(endpoint: str, member_id: int) -> HashKv:
+    def read_hash(endpoint: str, member_id: int) -> HashKv:
         with connect_to_member(connector, endpoint, member_id) as member:
-            return member.hash_kv(revision=question.revision, deadline=deadline)
+            return member.hash_kv(revision=request.revision, deadline=deadline)
 
-    silence = Failure("etcd.timeout", "timed out waiting for a response")
+    timeout_failure = Failure("etcd.timeout", "timed out waiting for a response")
     until = ports.context.clock.monotonic() + deadline
-    asked = {
-        member_id: _ask(lanes, f"hash {member_id}", partial(ask, endpoint, member_id), silence=silence, until=until)
-        for member_id, endpoint in question.endpoints.items()
+    pending = {
+        member_id: _ask(
+            tasks, f"hash {member_id}", partial(read_hash, endpoint, member_id), silence=timeout_failure, until=until
+        )
+        for member_id, endpoint in request.endpoints.items()
     }
-    answers = {member_id: answer().value for member_id, answer in asked.items()}
-    return tuple(MemberHash(member_id, found) for member_id, found in answers.items() if found is not None)
+    hashes = {member_id: wait().value for member_id, wait in pending.items()}
+    return tuple(MemberHash(member_id, hash_kv) for member_id, hash_kv in hashes.items() if hash_kv is not None)
 
 
 @dataclass(frozen=True, slots=True)
 class PlanAuthor:
-    """Who makes plans, and with what: `made_by` is `user@host`."""
+    """The user (`user@host`) and the etcd-dr version that create a plan."""
 
     made_by: str
     tool_version: str
     context: Context
 
     def stamp(self) -> PlanOrigin:
-        """Return a new id and a new token."""
+        """Return the metadata for a new plan, with a unique recovery ID and cluster token."""
         now = self.context.clock.now()
         tokens = self.context.tokens
         recovery_id = f"{time_text(now)}-{tokens.token()}"
         return PlanOrigin(recovery_id, f"etcd-dr-{tokens.token()}", now, self.made_by, self.tool_version)
 
 
-def read_log(survey: Survey, reader: LogReader, *, options: PlanOptions = DEFAULT_OPTIONS) -> LogReading | None:
-    """Read the log of changes up to the moment that a restore would go to; None: it has nothing to say about that.
+def read_log(result: Survey, reader: LogReader, *, options: PlanOptions = DEFAULT_OPTIONS) -> LogReading | None:
+    """Read the change log up to the restore point, or return None if the log does not apply to this restore.
 
-    Raises SnapshotNotFound, SnapshotAmbiguous, Cancelled.
+    Raises SnapshotNotFound, SnapshotAmbiguous or Cancelled.
     """
-    catalogue = survey.catalogue.value
-    log = survey.gathered.log.value
+    catalogue = result.catalogue.value
+    log = result.gathered.log.value
     if catalogue is None or log is None:
         return None
-    selection = moment_in_question(survey.assessment, catalogue, log, options)
+    selection = moment_in_question(result.assessment, catalogue, log, options)
     if selection is None:
         return None
-    endpoints = [m.endpoint for m in survey.assessment.answering if m.verdict is not MemberVerdict.LEARNER]
-    if survey.assessment.setback is not None:
-        endpoints = []  # the members' revisions do not continue the revisions in the store
+    endpoints = [
+        member.endpoint for member in result.assessment.answering if member.verdict is not MemberVerdict.LEARNER
+    ]
+    if result.assessment.setback is not None:
+        endpoints = []  # After a revision regression, the members' history does not continue the stored history.
     return reader.read(selection, log, is_named=options.selector is not None, endpoints=endpoints)
 
 
 def propose_recovery(
-    survey: Survey,
+    result: Survey,
     *,
     options: PlanOptions = DEFAULT_OPTIONS,
     tools: Sequence[EtcdVersion] | None = None,
     logged: LogReading | None = None,
 ) -> tuple[Candidate, ...]:
-    """Return every option, least destructive first. `logged` is what `read_log` has read with the same options.
+    """Return all candidate recovery methods, least destructive first.
 
-    Raises SnapshotNotFound, SnapshotAmbiguous.
+    `log_reading` must be the result of `read_log` with the same options. Raises SnapshotNotFound or SnapshotAmbiguous.
     """
-    uses = database_uses(survey.gathered.observation)
-    return propose(Situation(survey.assessment, survey.catalogue, options, tools, uses, logged))
+    database_usage = database_uses(result.gathered.observation)
+    return propose(Situation(result.assessment, result.catalogue, options, tools, database_usage, logged))
 
 
 def plan_recovery(
-    survey: Survey,
+    result: Survey,
     candidates: Sequence[Candidate],
     *,
     author: PlanAuthor,
@@ -319,61 +333,62 @@ def plan_recovery(
     options: PlanOptions = DEFAULT_OPTIONS,
     find_lost: Callable[[Snapshot], LostFiles] | None = None,
 ) -> Plan:
-    """Return the plan of `chosen`, else of the option that `options` names or that is recommended.
+    """Create a plan for `chosen`, which defaults to the method in `options` or else the recommended method.
 
-    `find_lost` asks the nodes which files they lack of a snapshot's companions. Raises NothingPossible, which says what
-    each option lacks, and UsageError where there is nothing to recover.
+    `find_lost` reports which of a snapshot's companion files are missing from the nodes. Raises NothingPossible if no
+    method can be used, and UsageError if there is nothing to recover.
     """
-    taken = chosen or choose(candidates, options, assessment=survey.assessment)
-    refused = [candidate for candidate in candidates if candidate is not taken]
-    needs_files = taken.way in _NEEDS_ITS_FILES and not survey.assessment.is_talos
-    companions = snapshot_with_companions(survey, taken) if needs_files else None
+    selected = chosen or choose(candidates, options, assessment=result.assessment)
+    rejected = [candidate for candidate in candidates if candidate is not selected]
+    needs_files = selected.way in _NEEDS_ITS_FILES and not result.assessment.is_talos
+    companions = snapshot_with_companions(result, selected) if needs_files else None
     plan = make_plan(
-        Situation(survey.assessment, survey.catalogue, options),
-        taken,
+        Situation(result.assessment, result.catalogue, options),
+        selected,
         origin=author.stamp(),
-        refused=refused,
+        refused=rejected,
         lost_files=find_lost(companions) if find_lost and companions else NOTHING_LOST,
     )
-    owners = survey.assessment.owners if plan.driven_nodes else ()
+    owners = result.assessment.owners if plan.driven_nodes else ()
     return plan.model_copy(update={"pause_first": to_pause(owners), "afterwards": (*plan.afterwards, *to_wake(owners))})
 
 
-def snapshot_with_companions(survey: Survey, taken: Candidate) -> Snapshot | None:
-    """Return the snapshot that the plan uses, else the newest that has companions, if it has any."""
-    catalogue = survey.catalogue.value
+def snapshot_with_companions(result: Survey, candidate: Candidate) -> Snapshot | None:
+    """Return the snapshot to read companion files from, or None if no suitable snapshot has any.
+
+    A restore uses its source snapshot. Other recovery methods use the newest snapshot with companion files.
+    """
+    catalogue = result.catalogue.value
     for snapshot in reversed(catalogue.snapshots if catalogue else ()):
-        is_meant = taken.way is not Way.RESTORE or str(snapshot.id) == taken.target
-        if is_meant and snapshot.manifest.companions is not None:
+        is_eligible = candidate.way is not Way.RESTORE or str(snapshot.id) == candidate.target
+        if is_eligible and snapshot.manifest.companions is not None:
             return snapshot
     return None
 
 
-def facts_for(plan: Plan, survey: Survey) -> PlanFacts:
-    """Return the plan's facts as they are now; the survey was made with the plan's own statements.
+def facts_for(plan: Plan, result: Survey) -> PlanFacts:
+    """Return the current values of the facts that the plan depends on.
 
-    The plan's snapshot counts as gone when the store says so, or says that it is damaged. A store that cannot be asked
-    says neither.
+    The assessment must use the same user statements as the plan. The plan's snapshot counts as lost if it is missing or
+    damaged, but not if the store is unavailable.
     """
     snapshot_id = plan.facts.snapshot_id
-    catalogue = survey.catalogue.value
+    catalogue = result.catalogue.value
     if catalogue is not None and snapshot_id:
-        usable = {str(s.id) for s in catalogue.snapshots if not s.is_damaged}
+        usable = {str(snapshot.id) for snapshot in catalogue.snapshots if not snapshot.is_damaged}
         snapshot_id = snapshot_id if snapshot_id in usable else ""
-    return facts_of(survey.assessment, snapshot_id=snapshot_id)
+    return facts_of(result.assessment, snapshot_id=snapshot_id)
 
 
 @dataclass(frozen=True, slots=True)
 class LogReader:
-    """Reads the log of changes for a plan, and what came behind the moment that is restored.
+    """Reads the change log to validate a restore point and list the changes that a restore would discard.
 
-    Nothing is built, and nothing kept but a digest and a list: that shows before anything is decided whether a key
-    opens the log, whether it is whole, and which revision the cluster had at a time. What ends the reading early is a
-    value: the plan goes as far as the log does, and says so. The list goes on to this moment where a member answers:
-    it still has what the log has not yet.
+    No database is built. Reading shows whether the log is intact and can be decrypted, and which revision corresponds
+    to the requested time. A read error is reported in the result, and limits the plan to the readable part of the log.
 
-    `decoder` is called when the first segment is read, and raises where no key is at hand. `feeds` None: no member is
-    asked.
+    `decoder` is called only when segments are read, and raises if no key is available. If `feeds` is set, changes that
+    are not in the log yet are read from a running member.
     """
 
     archive: Archive
@@ -383,41 +398,51 @@ class LogReader:
     def read(
         self, selection: MomentSelection, log: ChangeLog, *, is_named: bool, endpoints: Sequence[str] = ()
     ) -> LogReading:
-        """Read up to a moment; where a person named it, also everything behind it, the last from one of `endpoints`. Raises Cancelled."""
-        wanted = selection.moment
+        """Read the change log up to the selected restore point.
+
+        If the user specified the restore point (`is_explicit`), also list all later changes. The most recent changes
+        are read from the first of `endpoints`. Raises Cancelled.
+        """
+        requested = selection.moment
         problem = ""
-        reached = _Reached(wanted)
+        progress = _Reached(requested)
         try:
-            if wanted.segments:
-                reached.read(self._behind(wanted))
+            if requested.segments:
+                progress.read(self._behind(requested))
         except Cancelled:
             raise
         except EtcdDrError as error:
-            mend = error.next_step or hint(
+            advice = error.next_step or hint(
                 "Check which period the change log covers:", ShellCommand("etcd-dr snapshot list")
             )
-            problem = hint(f"the change log is readable only up to {moment(reached.at)}: {error}", mend)
-        found = None
-        if not problem or reached.changes:
-            # Of a revision that was named it is known when it came, and not when the next one did.
-            is_until_then = not problem and (wanted.revision is None or not is_named)
-            found = reached.as_log_moment(max(wanted.at, reached.at) if is_until_then else reached.at)
-        is_listed = is_named and bool(log.spans or endpoints)
-        given_up = self._given_up(log, wanted, found, endpoints) if is_listed else None
-        return LogReading(selection, found, pause=usual_pause(log), problem=problem, given_up=given_up)
+            problem = hint(f"the change log is readable only up to {moment(progress.at)}: {error}", advice)
 
-    def _behind(self, moment: Moment) -> ChangesBehind:
-        return ChangesBehind(moment, self.archive, self.decoder())
+        restore_point = None
+        if not problem or progress.changes:
+            # For an explicitly requested revision, use its own timestamp, because the time of the next revision is
+            # unknown.
+            covers_requested_time = not problem and (requested.revision is None or not is_named)
+            restore_point = progress.as_log_moment(
+                max(requested.at, progress.at) if covers_requested_time else progress.at
+            )
+        should_list_discarded = is_named and bool(log.spans or endpoints)
+        discarded = self._given_up(log, requested, restore_point, endpoints) if should_list_discarded else None
+        return LogReading(selection, restore_point, pause=usual_pause(log), problem=problem, given_up=discarded)
 
-    def _given_up(self, log: ChangeLog, wanted: Moment, found: LogMoment | None, endpoints: Sequence[str]) -> GivenUp:
-        revision = found.revision if found is not None else revision_of(wanted.snapshot)
-        since = until = found.at if found is not None else wanted.snapshot.taken_at
+    def _behind(self, restore_point: Moment) -> ChangesBehind:
+        return ChangesBehind(restore_point, self.archive, self.decoder())
+
+    def _given_up(
+        self, log: ChangeLog, requested: Moment, reached: LogMoment | None, endpoints: Sequence[str]
+    ) -> GivenUp:
+        revision = reached.revision if reached is not None else revision_of(requested.snapshot)
+        since = until = reached.at if reached is not None else requested.snapshot.taken_at
         later = LaterChanges(revision)
-        notes = list[str]()
-        restored = restored_at(log, wanted)
+        notes: list[str] = []
+        external_restore_at = restored_at(log, requested)
         try:
-            for span, is_whole in _as_much_as_fits(later_segments(log, wanted, revision=revision)):
-                if restored is not None and span.since >= restored:
+            for span, is_complete in _as_much_as_fits(later_segments(log, requested, revision=revision)):
+                if external_restore_at is not None and span.since >= external_restore_at:
                     break
                 if span.first > later.revision + LEAST_BUMP:
                     notes.append(
@@ -426,24 +451,23 @@ class LogReader:
                     )
                 elif span.first > later.revision + 1:
                     notes.append(f"changes between {moment(until)} and {moment(span.since)} were not recorded")
-                behind = self._behind(Moment(wanted.snapshot, span.segments, span.until, span.last))
-                behind.revision = max(later.revision, span.first - 1)
-                behind.cluster_id = None  # a recovery gives a new one
-                later.take(behind)
+                changes = self._behind(Moment(requested.snapshot, span.segments, span.until, span.last))
+                changes.revision = max(later.revision, span.first - 1)
+                changes.cluster_id = None  # Accept any cluster ID, because a recovery changes it.
+                later.take(changes)
                 until = max(until, span.until)
-                if not is_whole:
+                if not is_complete:
                     notes.append(f"changes after {moment(until)} are not listed because there are too many")
                     return later.given_up(since=since, until=until, notes=notes)
-            if restored is not None:
+            if external_restore_at is not None:
                 notes.append(
-                    f"changes after {moment(restored)} are not listed because the cluster's revision went backward "
+                    f"changes after {moment(external_restore_at)} are not listed because the cluster's revision went backward "
                     "when another tool restored a snapshot"
                 )
             elif endpoints and self.feeds is not None:
                 now = self.archive.context.clock.now()
-                notes += self._take_last(
-                    later, _Member(self.feeds, endpoints[0], self.archive.context.cancellation), since=until
-                )
+                member = _Member(self.feeds, endpoints[0], self.archive.context.cancellation)
+                notes += self._take_last(later, member, since=until)
                 until = now
         except Cancelled:
             raise
@@ -453,53 +477,53 @@ class LogReader:
 
     @staticmethod
     def _take_last(later: LaterChanges, member: _Member, *, since: datetime) -> list[str]:
-        """Take in what a member has behind the end of the log, and return what is not known of that time."""
+        """Add a member's changes that are newer than the log to `later`, and return a note if some were compacted."""
         first = member.first_kept(behind=later.revision)
-        is_short = first > later.revision + 1
+        has_gap = first > later.revision + 1
         later.take(member.changes(since=first))
-        told = (
+        note = (
             f"changes between {moment(since)} and revision {first - 1} cannot be listed because etcd has already "
             "compacted them"
         )
-        return [told] if is_short else []
+        return [note] if has_gap else []
 
 
 def _as_much_as_fits(spans: Iterator[Span]) -> Iterator[tuple[Span, bool]]:
-    """Yield spans, the last one perhaps cut short, and whether each is whole."""
-    left = _MOST_LATER_BYTES
+    """Yield `(span, is_complete)` pairs, truncating the last span if the size limit is reached."""
+    remaining_bytes = _MOST_LATER_BYTES
     for span in spans:
-        taken: list[Segment] = []
+        segments: list[Segment] = []
         for segment in span.segments:
-            if taken and segment.size_bytes > left:
-                yield Span(span.stretch, tuple(taken)), False
+            if segments and segment.size_bytes > remaining_bytes:
+                yield Span(span.stretch, tuple(segments)), False
                 return
-            taken.append(segment)
-            left -= segment.size_bytes
+            segments.append(segment)
+            remaining_bytes -= segment.size_bytes
         yield span, True
 
 
 @dataclass(frozen=True, slots=True)
 class _Member:
-    """One that answers, and what it still has. Raises as `ports.etcd.ChangeFeed`."""
+    """Reads the revision history of a running member. Methods raise the same errors as `ChangeFeed`."""
 
     feeds: ChangeFeeds
     endpoint: str
     cancellation: Cancellation
 
     def first_kept(self, *, behind: int) -> int:
-        """Return the first revision behind this one that it still has, or will have next."""
+        """Return the first uncompacted revision greater than `after`. That revision may not have been written yet."""
         try:
             with self._feed(behind) as feed:
-                if feed.opened.revision > behind:  # else nothing was written since, and nothing may come
+                if feed.opened.revision > behind:  # Without newer writes, the read could block.
                     next(iter(feed))
                 return behind + 1
         except RevisionUnavailable as error:
-            if error.context.get("reason") != "compacted":  # nothing was written since
+            if error.context.get("reason") != "compacted":  # There are no newer writes.
                 return behind + 1
             return max(behind + 1, int(error.context.get("revision") or 0) + 1)
 
     def changes(self, *, since: int) -> Iterator[Change]:
-        """Yield what it has from a revision on, until now."""
+        """Yield the changes from revision `since` through the member's current revision."""
         try:
             with self._feed(since) as feed:
                 for changes in feed:
@@ -510,7 +534,7 @@ class _Member:
                     if changes.last >= feed.opened.revision:
                         return
         except RevisionUnavailable as error:
-            if error.context.get("reason") != "future":  # nothing was written since
+            if error.context.get("reason") != "future":  # "future" only means that there are no newer writes.
                 raise
 
     @contextmanager
@@ -523,14 +547,15 @@ class _Member:
 
 
 class _Reached:
-    """How far the log was read behind a snapshot."""
+    """The position, size and running digest of the changes read so far from the change log."""
 
     def __init__(self, wanted: Moment) -> None:
         self._stretch = wanted.segments[0].stretch if wanted.segments else wanted.snapshot.id
         self._sha256 = hashlib.sha256()
         self.revision = revision_of(wanted.snapshot)
         self.at: datetime = wanted.snapshot.taken_at
-        self.changes = self.size_bytes = 0
+        self.changes = 0
+        self.size_bytes = 0
 
     def read(self, behind: ChangesBehind) -> None:
         for part in behind.parts():
@@ -538,7 +563,8 @@ class _Reached:
                 self._sha256.update(piece)
                 self.size_bytes += len(piece)
             self.changes += len(part)
-            self.revision, self.at = behind.revision, max(self.at, behind.at)
+            self.revision = behind.revision
+            self.at = max(self.at, behind.at)
 
     def as_log_moment(self, at: datetime) -> LogMoment:
         return LogMoment(

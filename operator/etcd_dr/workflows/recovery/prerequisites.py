@@ -1,6 +1,6 @@
-"""Checks what a restore requires, without changing the cluster: store, key, nodes, etcd tools and disk space.
+"""Read-only checks of the prerequisites for a restore: the store, key, nodes, etcd tools and disk space.
 
-A failed check does not hide the others. Only checks that depend on it are omitted.
+If a check fails, only the checks that depend on it are skipped.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from etcd_dr.workflows.recovery.plan import Survey
 
 @dataclass(frozen=True, slots=True)
 class RestoreCheckPorts:
-    """The dependencies of the checks. `local_free_bytes` raises if `state_dir` is not writable."""
+    """The dependencies of the restore checks. `local_free_bytes` raises if `state_dir` is not writable."""
 
     archive: Archive
     decoder: Callable[[], Decoder]
@@ -44,7 +44,7 @@ class RestoreCheckPorts:
 
 
 def check_prerequisites(
-    survey: Survey,
+    result: Survey,
     snapshot: Snapshot | None,
     candidates: Sequence[Candidate],
     *,
@@ -52,27 +52,27 @@ def check_prerequisites(
     node_error: EtcdDrError | None,
     must_bump: bool,
 ) -> Iterator[KitCheck]:
-    """Yield the checks that need no plan. `node_error` is the reason why the nodes could not be found."""
-    yield _check_snapshot(survey, snapshot, candidates, ports.archive)
-    if survey.catalogue.value is not None:
-        if (hidden := judge_hidden(survey.catalogue.value)) is not None:
+    """Yield the results of the checks that do not need a plan. `node_error` is set if node discovery failed."""
+    yield _check_snapshot(result, snapshot, candidates, ports.archive)
+    if result.catalogue.value is not None:
+        if (hidden := judge_hidden(result.catalogue.value)) is not None:
             yield warned("hidden snapshots", hidden.summary, hidden.next_step)
-        yield _check_write_access(survey, ports.archive)
+        yield _check_write_access(result, ports.archive)
     if snapshot is not None:
         yield _check_key(snapshot, ports)
     if node_error is not None:
         yield failed("nodes", str(node_error), node_error.next_step)
     else:
-        yield from _check_nodes(survey.assessment, snapshot)
-        yield _check_etcd_api(survey.assessment)
-    if survey.assessment.etcd_version or snapshot is not None:
-        yield _check_tools(survey.assessment, ports.restorer, must_bump=must_bump)
+        yield from _check_nodes(result.assessment, snapshot)
+        yield _check_etcd_api(result.assessment)
+    if result.assessment.etcd_version or snapshot is not None:
+        yield _check_tools(result.assessment, ports.restorer, must_bump=must_bump)
 
 
 def check_plan(
     candidates: Sequence[Candidate], make_plan: Callable[[Candidate], Plan], ports: RestoreCheckPorts
 ) -> Iterator[KitCheck]:
-    """Yield the checks that need the plan of the restore. Raises whatever `make_plan` raises."""
+    """Create the restore plan and yield the results of checking it. Errors from `make_plan` propagate."""
     candidate = _restore_of(candidates)
     if not candidate.is_possible:
         yield failed(
@@ -101,7 +101,10 @@ def check_plan(
 
 
 def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
-    """Yield the checks that replace `check_plan` if a Talos cluster has quorum. No plan wipes such a cluster."""
+    """Yield the results of the restore checks for a Talos cluster that has quorum.
+
+    This replaces `check_plan`, because the planner does not create a plan that wipes such a cluster.
+    """
     database_bytes = snapshot.summary.database_bytes
     yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)
     member, problem = choose_target(assessment, choose_new_members(assessment), database_bytes)
@@ -126,22 +129,22 @@ def _restore_of(candidates: Sequence[Candidate]) -> Candidate:
 
 
 def _check_snapshot(
-    survey: Survey, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
+    result: Survey, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
 ) -> KitCheck:
     location = archive.store.url(archive.layout.root)
-    catalogue = survey.catalogue
+    catalogue = result.catalogue
     if catalogue.failure is not None:
         return failed("store", str(catalogue.failure), catalogue.failure.next_step)
     if snapshot is None:
         reason = f": {_restore_of(candidates).obstacle}" if catalogue.value and catalogue.value.everything else ""
         next_step = hint("Check the store's URL, then list its snapshots:", ShellCommand("etcd-dr snapshot list"))
         return failed("store", f"{location} has no snapshot that can be restored{reason}", next_step)
-    age = ago(snapshot.taken_at, now=survey.assessment.assessed_at)
+    age = ago(snapshot.taken_at, now=result.assessment.assessed_at)
     return passed("store", f"{location} has snapshot {snapshot.id}, taken {age}")
 
 
-def _check_write_access(survey: Survey, archive: Archive) -> KitCheck:
-    if survey.gathered.in_progress:
+def _check_write_access(result: Survey, archive: Archive) -> KitCheck:
+    if result.gathered.in_progress:
         return failed(
             "journal",
             "another recovery has not finished",
@@ -166,7 +169,7 @@ def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> KitCheck:
 
 
 def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
-    """Yield one check for each node, and only one for a failure that several nodes share."""
+    """Yield a check result for each node, combining nodes that have the same problem."""
     needed_bytes = built_bytes(snapshot.summary.database_bytes) if snapshot is not None else 0
     failures: dict[str, list[tuple[str, str]]] = {}
     for member in assessment.members:
@@ -177,7 +180,8 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
             problem = "no node was found for this member"
             next_step = "Specify every node with --ssh-node ADDRESS."
         elif report is None:
-            problem, next_step = (failure.message, failure.next_step) if failure else ("the node was not inspected", "")
+            problem = failure.message if failure else "the node was not inspected"
+            next_step = failure.next_step if failure else ""
         elif report.talos is not None:
             yield passed(f"node {name}", "the Talos API responds")
             continue
@@ -202,7 +206,7 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
 
 
 def _check_etcd_api(assessment: Assessment) -> KitCheck:
-    """Check the connection that verifies the members after the restore."""
+    """Check access to the etcd API, which is needed to verify the members after the restore."""
     if assessment.blinded:
         return failed("etcd API", assessment.blinded)
     unreachable = [member.name for member in assessment.members if not member.is_live]
@@ -218,4 +222,5 @@ def _check_tools(assessment: Assessment, restorer: Restorer, *, must_bump: bool)
         version = restorer.version_for(server, must_bump=must_bump)
     except EtcdDrError as error:
         return failed("etcd tools", str(error), error.next_step)
-    return passed("etcd tools", f"version {version} is installed{f', and the cluster runs {server}' if server else ''}")
+    server_suffix = f", and the cluster runs {server}" if server else ""
+    return passed("etcd tools", f"version {version} is installed{server_suffix}")

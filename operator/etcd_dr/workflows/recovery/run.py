@@ -1,20 +1,11 @@
-"""Carry out a confirmed plan, resume an interrupted recovery, or abort one.
+"""Run a confirmed recovery plan, or resume or abort an interrupted recovery.
 
-1. Hold the recovery's directory (no second process of this machine), store the plan, take the lock (no other
-   machine).
-2. Before the first step: hold the pods of a StatefulSet back, look again, and refuse a plan whose facts have changed.
-3. Carry out the steps, or undo them, phase by phase, with a journal entry before and after each.
-4. Write the end and the report, and release the pods and the lock.
+1. Lock the local workspace against other processes, acquire the store's lock against other machines, and save the plan.
+2. Before the first step, block pod scheduling for a StatefulSet and check that the plan is still up to date.
+3. Execute or undo the steps (see `executor.py`).
+4. Write the final journal entry and the report, unblock pod scheduling and release the lock.
 
-Whatever interrupts a run leaves its journal and the lock: any machine can resume or abort it with the store alone.
-
-- The steps of one phase run side by side. One that fails does not disturb the others; the next phase is not begun.
-- A step looks before it acts: it may have been cut off at any point, and is then carried out again. It returns the
-  facts that later steps, people and the report need, and raises what it cannot do.
-- A request to stop is heard between steps and in every wait. What was cut off is carried out again by the next run.
-- What a step made on this machine is made again when it is still needed and not here: another machine may have begun.
-- An etcd that was started and has ended is started again: a person has removed the cause, and not every service
-  manager goes on trying.
+An interrupted run leaves its journal and lock in the store, so another machine can resume or abort the recovery.
 """
 
 from __future__ import annotations
@@ -72,12 +63,12 @@ from etcd_dr.workflows.upkeep.record import await_defragmentation
 
 FactsNow = Callable[[], PlanFacts]
 _CHANGED_FOR = 10.0
-_LEAST_LOOKS = 2  # one may take longer than that, where a node is gone
+_LEAST_LOOKS = 2  # A single check can outlast the grace period if a node is unreachable.
 _LOOK_EVERY = 1.0
 _RELEASE_SECONDS = 60.0
 _NEW_PLAN = hint("Nothing was changed. Create a new plan:", ShellCommand("etcd-dr recover plan"))
 _WRITES_TO_THE_STORE = ("accept-cluster-id", "take-snapshot")
-"""Steps that are left out without a store."""
+"""The kinds of steps that are skipped if the recovery runs without a store."""
 _STAYS = {
     ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
     ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
@@ -95,8 +86,11 @@ _STAYS = {
 
 @dataclass(frozen=True, slots=True)
 class RecoveryOutcome:
-    """How a run ended that came to its end. `warnings` are hints: a lock that is not certain, or was taken over,
-    or could not be released; a journal that the store lacks. `lag` is how many entries it lacks."""
+    """The result of a finished or aborted recovery.
+
+    `warnings` are messages for the user, such as a failure to release the lock. `lag` is the number of journal entries
+    that have not been saved to the store.
+    """
 
     plan: Plan
     state: RecoveryState
@@ -108,10 +102,10 @@ class RecoveryOutcome:
 def run_plan(
     plan: Plan, ports: RecoveryPorts, *, by: str, facts_now: FactsNow, on_entry: OnEntry = lambda _: None
 ) -> RecoveryOutcome:
-    """Carry out a plan from its beginning. It was confirmed before.
+    """Run a confirmed plan from its first step.
 
-    Raises RecoveryLocked, PlanStale, StepFailed (the cause chained), HandsNeeded, Cancelled, Busy, and what writing the
-    journal raises. `on_entry` is called with each journal entry, from any thread.
+    `on_entry` is called with each journal entry, possibly from another thread. Raises RecoveryLocked, PlanStale,
+    HandsNeeded, Cancelled, Busy or StepFailed (chained to its cause). Journal write errors propagate.
     """
     with _opened(plan, ports, by=by, on_entry=on_entry, is_new=True) as run:
         state = run.work.recorder.progress.state
@@ -132,10 +126,11 @@ def resume_recovery(
     take_over: bool = False,
     on_entry: OnEntry = lambda _: None,
 ) -> RecoveryOutcome:
-    """Resume an interrupted recovery, on this machine or another one.
+    """Resume an interrupted recovery, which may have been started on another machine.
 
-    `take_over`: also where another person or machine holds its lock. Of a recovery that is over only the report is
-    written again and the lock released. Raises as `run_plan` does, and UsageError for one that is being aborted.
+    Set `take_over` to take the lock from another user or machine. If the recovery has already finished or been aborted,
+    this only rewrites the report and releases the lock. Raises the same errors as `run_plan`, and UsageError if an
+    abort is in progress.
     """
     plan = known_plan(recovery_id, ports.journal)
     with _opened(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
@@ -154,7 +149,7 @@ def resume_recovery(
 
 
 def past_recovery(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
-    """Return how a recovery ended, from its journal alone; nothing is written. Raises RecoveryError, StoreError."""
+    """Return a recovery's outcome as recorded in its journal. Raises RecoveryError or StoreError."""
     plan = known_plan(recovery_id, journal)
     entries = journal.entries(recovery_id)
     return RecoveryOutcome(plan, JournalProgress.of(entries).state, compose_report(plan, entries), (), journal.lag)
@@ -163,10 +158,10 @@ def past_recovery(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
 def abort_recovery(
     recovery_id: str, ports: RecoveryPorts, *, by: str, take_over: bool = False, on_entry: OnEntry = lambda _: None
 ) -> RecoveryOutcome:
-    """Undo what a recovery has begun, in reverse; it may be called again until it comes to its end.
+    """Undo the steps of a recovery in reverse order.
 
-    What cannot be undone (the store's marker keeps both cluster ids, a snapshot stays) is in the warnings. Raises
-    UsageError for a finished recovery, otherwise as `run_plan` does.
+    An interrupted abort can be retried. Changes that cannot be undone, such as a newly saved snapshot, are reported as
+    warnings. Raises the same errors as `run_plan`, and UsageError if the recovery has already finished.
     """
     release_unused_lock(recovery_id, ports)
     plan = known_plan(recovery_id, ports.journal)
@@ -175,9 +170,9 @@ def abort_recovery(
         state = recorder.progress.state
         if state is RecoveryState.FINISHED:
             run.end()
-            ended = f" at {moment(recorder.progress.ended_at)}" if recorder.progress.ended_at else ""
+            time_suffix = f" at {moment(recorder.progress.ended_at)}" if recorder.progress.ended_at else ""
             raise UsageError(
-                f"cannot abort the recovery because it already finished{ended}",
+                f"cannot abort the recovery because it already finished{time_suffix}",
                 subject=f"recovery {recovery_id}",
                 next_step=hint(
                     "Rolling back the recovery would discard all writes made since it finished. The old data is "
@@ -197,24 +192,24 @@ def abort_recovery(
 
 
 def unused_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
-    """Return the lock of a run that was killed before it could store its plan; None where there is none."""
+    """Return the recovery's lock if its process was killed before saving the plan, or None otherwise."""
     archive = ports.shared_archive
     if archive is None or ports.journal.plan(recovery_id) is not None:
         return None
-    held = read_lock(archive)
-    return held if held is not None and held.recovery_id == recovery_id else None
+    lock = read_lock(archive)
+    return lock if lock is not None and lock.recovery_id == recovery_id else None
 
 
 def release_unused_lock(recovery_id: str, ports: RecoveryPorts) -> None:
-    """Release the lock of a run that was killed before it could store its plan: nothing was done by it."""
+    """Release the lock of a recovery that was killed before it saved its plan or changed anything."""
     if unused_lock(recovery_id, ports) is not None:
         _release(recovery_id, ports)
 
 
-def end_hold(plane: ControlPlane | None) -> list[str]:
-    """Release the pods of a StatefulSet; return a warning where it stays held."""
+def end_hold(control_plane: ControlPlane | None) -> list[str]:
+    """Unblock pod scheduling for a StatefulSet, and return a warning if it may still be blocked."""
     try:
-        waiting = plane.release(deadline=_RELEASE_SECONDS) if plane is not None else ()
+        blocked_pods = control_plane.release(deadline=_RELEASE_SECONDS) if control_plane is not None else ()
     except NodeError as error:
         return [
             hint(
@@ -222,14 +217,14 @@ def end_hold(plane: ControlPlane | None) -> list[str]:
                 ShellCommand("etcd-dr recover release"),
             )
         ]
-    told = hint(
-        f"Pod scheduling remains blocked for the StatefulSet to prevent {', '.join(waiting)} from starting with "
+    warning = hint(
+        f"Pod scheduling remains blocked for the StatefulSet to prevent {', '.join(blocked_pods)} from starting with "
         "missing data. To see which members still need to be recovered, run:",
         ShellCommand("etcd-dr recover assess"),
         "To start the blocked pods with whatever data they have, run:",
         ShellCommand("etcd-dr recover release"),
     )
-    return [told] if waiting else []
+    return [warning] if blocked_pods else []
 
 
 def _release(recovery_id: str, ports: RecoveryPorts) -> None:
@@ -238,21 +233,21 @@ def _release(recovery_id: str, ports: RecoveryPorts) -> None:
 
 
 def _was_begun(recovery_id: str, state: RecoveryState) -> UsageError:
-    """Return the error for a plan that cannot be run now, with what can be done instead; each is carried out once."""
+    """Return the error for an attempt to run a plan a second time."""
     status = ShellCommand(f"etcd-dr recover status {recovery_id}")
-    another = hint(
+    new_plan = hint(
         "A plan can run only once. To recover again, create a new plan:", ShellCommand("etcd-dr recover plan")
     )
-    told = {
-        RecoveryState.FINISHED: ("the recovery has already finished", hint("View the report:", status, another)),
-        RecoveryState.ABORTED: ("the recovery was aborted and its changes were reverted", another),
+    explanations = {
+        RecoveryState.FINISHED: ("the recovery has already finished", hint("View the report:", status, new_plan)),
+        RecoveryState.ABORTED: ("the recovery was aborted and its changes were reverted", new_plan),
         RecoveryState.ABORTING: (
             "the recovery is being aborted",
             hint("Complete the abort:", ShellCommand(f"etcd-dr recover abort {recovery_id}")),
         ),
     }
     resume = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {recovery_id}"))
-    message, next_step = told.get(
+    message, next_step = explanations.get(
         state, ("the recovery is already in progress", hint("Check its progress:", status, resume))
     )
     return UsageError(message, subject=f"recovery {recovery_id}", next_step=next_step, context={"state": state.value})
@@ -262,11 +257,11 @@ def _was_begun(recovery_id: str, state: RecoveryState) -> UsageError:
 def _opened(
     plan: Plan, ports: RecoveryPorts, *, by: str, on_entry: OnEntry, take_over: bool = False, is_new: bool = False
 ) -> Iterator[_Run]:
-    """Hold the directory and the lock of a recovery, and read its journal."""
-    with ports.work_places.hold(plan.recovery_id) as place:
-        held = None
+    """Lock the local workspace, acquire the recovery lock and load the journal."""
+    with ports.work_places.hold(plan.recovery_id) as workspace:
+        lock = None
         if ports.shared_archive is not None:
-            wanted = RecoveryLock(
+            requested_lock = RecoveryLock(
                 recovery_id=plan.recovery_id,
                 by=by,
                 place=ports.work_places.place,
@@ -274,7 +269,7 @@ def _opened(
                 plan_digest=str(plan.digest),
             )
             with _store_is_needed():
-                held = acquire_lock(ports.shared_archive, wanted, take_over=take_over)
+                lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over)
         try:
             if ports.shared_archive is not None:
                 await_defragmentation(ports.shared_archive, ports.pause)
@@ -283,15 +278,15 @@ def _opened(
                     ports.journal.create(plan)
             recorder = Recorder(plan, ports.journal, ports.context, by=by, on_entry=on_entry)
         except EtcdDrError:
-            if held is not None and held.is_new:
+            if lock is not None and lock.is_new:
                 _release(plan.recovery_id, ports)
             raise
-        yield _Run(Work(plan, ports, place, recorder), held)
+        yield _Run(Work(plan, ports, workspace, recorder), lock)
 
 
 @contextmanager
 def _store_is_needed() -> Iterator[None]:
-    """Say, where the store refuses before anything was stopped, what goes on without it and what does not."""
+    """Add advice about `--without-store` to a StoreError that occurs before the cluster is changed."""
     try:
         yield
     except StoreError as error:
@@ -309,65 +304,71 @@ def _store_is_needed() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """One run, its directory and its lock held."""
+    """A recovery run that has locked its workspace and, if it uses the store, the cluster."""
 
     work: Work
     held: HeldLock | None
 
     def begin(self, facts_now: FactsNow) -> None:
-        """Look again, and write the first entry. Raises PlanStale, Cancelled, and what looking raises.
+        """Check that the plan is still up to date, then write the first journal entry.
 
-        Then this recovery is over, and the lock free.
+        Raises PlanStale if the cluster has changed. If the check fails or is canceled, the lock is released and the
+        recovery is marked as aborted. OwnerActive only releases the lock.
         """
         plan = self.work.plan
         subject = f"recovery {self.work.recovery_id}"
-        has_held = False
+        blocked_scheduling = False
         try:
-            has_held = self.hold()
+            blocked_scheduling = self.hold()
             changes = self._changes(facts_now)
-        except OwnerActive:  # the plan can still be run, once the owner is paused
+        except OwnerActive:  # The plan remains usable after the StatefulSet's owner is paused.
             self.release()
             raise
         except EtcdDrError as error:
-            self._end_unbegun(f"the final check before the recovery did not complete: {error}", has_held=has_held)
+            self._end_unbegun(
+                f"the final check before the recovery did not complete: {error}", has_held=blocked_scheduling
+            )
             if isinstance(error, Cancelled):
                 raise Cancelled(error.message, subject=subject, next_step=_NEW_PLAN) from error
             raise
         if changes:
-            told = f"the plan is out of date: {'; '.join(changes)}"
-            self._end_unbegun(told, has_held=has_held)
-            raise PlanStale(told, subject=subject, next_step=_NEW_PLAN)
+            message = f"the plan is out of date: {'; '.join(changes)}"
+            self._end_unbegun(message, has_held=blocked_scheduling)
+            raise PlanStale(message, subject=subject, next_step=_NEW_PLAN)
         facts = {"plan_digest": str(plan.digest), **self.origin()}
         self.work.recorder.write(EntryKind.BEGUN, detail=plan.chosen.summary, facts=facts)
 
-    def _changes(self, facts_now: FactsNow) -> tuple[str, ...]:
-        """Return what has changed since the plan was made, and still has after some looks: a short pause is no change."""
+    def _changes(self, read_facts: FactsNow) -> tuple[str, ...]:
+        """Return the changes to the cluster since the plan was created, ignoring transient changes."""
         clock = self.work.context.clock
-        looks = 0
-        begun = clock.monotonic()
+        checks = 0
+        started_at = clock.monotonic()
         while True:
-            changes = self.work.plan.facts.changes(facts_now())
-            looks = looks + 1
-            if not changes or (looks >= _LEAST_LOOKS and clock.monotonic() - begun >= _CHANGED_FOR):
+            changes = self.work.plan.facts.changes(read_facts())
+            checks += 1
+            if not changes or (checks >= _LEAST_LOOKS and clock.monotonic() - started_at >= _CHANGED_FOR):
                 return changes
             self.work.ports.pause(_LOOK_EVERY)
 
     def hold(self) -> bool:
-        """Keep the platform from starting members by itself where the plan drives any; say whether that is new."""
-        plane = self.work.ports.control_plane
-        deadline = self.work.limits.node_deadline
-        return plane is not None and bool(self.work.plan.driven_nodes) and plane.hold(deadline=deadline)
+        """Prevent the platform from starting members automatically, if the plan acts on any nodes.
 
-    def _end_unbegun(self, told: str, *, has_held: bool) -> None:
-        self.work.recorder.write(EntryKind.ABORTED, detail=told)
+        Return True if this call blocked scheduling.
+        """
+        control_plane = self.work.ports.control_plane
+        deadline = self.work.limits.node_deadline
+        return control_plane is not None and bool(self.work.plan.driven_nodes) and control_plane.hold(deadline=deadline)
+
+    def _end_unbegun(self, message: str, *, has_held: bool) -> None:
+        self.work.recorder.write(EntryKind.ABORTED, detail=message)
         if has_held:
             end_hold(self.work.ports.control_plane)
         self.release()
 
     def check_digest(self) -> None:
-        """Raise JournalDamaged where the plan is not the one that was confirmed."""
-        begun = next((e for e in self.work.recorder.entries if e.kind is EntryKind.BEGUN), None)
-        confirmed = begun.facts.get("plan_digest") if begun is not None else None
+        """Raise JournalDamaged if the plan was modified after it was confirmed."""
+        start_entry = next((entry for entry in self.work.recorder.entries if entry.kind is EntryKind.BEGUN), None)
+        confirmed = start_entry.facts.get("plan_digest") if start_entry is not None else None
         plan = self.work.plan
         if confirmed != str(plan.digest):
             raise JournalDamaged(
@@ -385,26 +386,34 @@ class _Run:
         return self.end()
 
     def end(self) -> RecoveryOutcome:
-        """Write the report, remove what is not needed any more, release the lock; all may have been done before."""
-        work = self.work
+        """Write the report, delete temporary files and release the lock. This method is idempotent."""
+        execution = self.work
         journal = self.work.ports.journal
-        report = compose_report(work.plan, work.recorder.entries)
-        journal.put_report(work.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
-        journal.put_report(work.recovery_id, "report.md", report_markdown(report).encode())
-        # The databases in clear that were made for this recovery; safety copies stay.
+        report = compose_report(execution.plan, execution.recorder.entries)
+        journal.put_report(execution.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
+        journal.put_report(execution.recovery_id, "report.md", report_markdown(report).encode())
+        # Delete the unencrypted working databases. Safety copies are kept.
         for name in ("built",) if self._keeps_source() else ("source", "built"):
-            work.place.discard(work.place.directory / name)
-        warnings = [*end_hold(work.ports.control_plane), *self._lock_warnings(), *self.release(), *self._what_stays()]
+            execution.place.discard(execution.place.directory / name)
+        warnings = [
+            *end_hold(execution.ports.control_plane),
+            *self._lock_warnings(),
+            *self.release(),
+            *self._what_stays(),
+        ]
         lag = journal.lag
         if lag:
             warnings.append(
                 f"The last {count(lag, 'journal entry', 'journal entries')} could not be saved to the store. The "
                 "journal on this machine is complete."
             )
-        return RecoveryOutcome(work.plan, work.recorder.progress.state, report, tuple(warnings), lag)
+        return RecoveryOutcome(execution.plan, execution.recorder.progress.state, report, tuple(warnings), lag)
 
     def _keeps_source(self) -> bool:
-        """A survivor's data may be the last copy: its files may have been deleted under the process that was stopped."""
+        """Return whether the recovery was aborted after it copied a surviving member's database.
+
+        That copy may be the only one left, if the member's files were deleted while etcd was still running.
+        """
         is_aborted = self.work.recorder.progress.state is RecoveryState.ABORTED
         return is_aborted and self.work.facts_of("fetch-survivor") is not None
 
@@ -435,61 +444,65 @@ class _Run:
             yield f"The recovery lock was taken over from {self.held.taken_from.by}."
 
     def release(self) -> list[str]:
-        """Release the lock; return a warning where the store does not let us."""
+        """Release the recovery lock, and return a warning if that fails."""
         try:
             _release(self.work.recovery_id, self.work.ports)
         except StoreError as error:
-            again = f"etcd-dr recover resume {self.work.recovery_id}"
+            resume_command = f"etcd-dr recover resume {self.work.recovery_id}"
             return [
                 hint(
                     f"Failed to release the recovery lock in the store ({error.message}). To release it, run:",
-                    ShellCommand(again),
+                    ShellCommand(resume_command),
                 )
             ]
         return []
 
     def _what_stays(self) -> Iterator[str]:
-        """Say what an abort could not undo."""
+        """Yield a warning for each change that the abort could not undo."""
         progress = self.work.recorder.progress
         steps = self.work.plan.steps
         if progress.state is not RecoveryState.ABORTED:
             return
-        entries = {entry.step for entry in self.work.recorder.entries}
-        begun = {step.kind for step in steps if step.id in entries}
+        started_ids = {entry.step for entry in self.work.recorder.entries}
+        started_kinds = {step.kind for step in steps if step.id in started_ids}
         if self._keeps_source():
             yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.work)}"
-        for kinds, told in _STAYS.items():
-            if begun & set(kinds):
-                yield told
+        for kinds, warning in _STAYS.items():
+            if started_kinds & set(kinds):
+                yield warning
 
 
 @dataclass(frozen=True, slots=True)
 class Procedure:
-    """`carry_out` does and checks a step; `undo` None: there is nothing to undo.
+    """The functions that execute and undo one kind of recovery step.
 
-    Steps are typed by their kind, which `PROCEDURES` matches; hence `Any`.
+    `undo` is None if there is nothing to undo. The step parameter is `Any` because each kind has its own step class.
     """
 
     carry_out: Callable[[Any, Work], Facts]
     undo: Callable[[Any, Work], Facts] | None = None
 
 
-def ask_for_hands(step: ByHand, work: Work) -> Facts:
-    """Return once a person says that it is done. Where nobody can be asked, stop here the first time: to resume says it then."""
-    ask = work.ports.ask_for_hands
-    if ask(step) if ask is not None else step.id in work.recorder.progress.waited_for:
-        return {"by": work.recorder.by}
+def ask_for_hands(step: ByHand, execution: Work) -> Facts:
+    """Ask the user to confirm that a manual step is done, and raise HandsNeeded if it is not.
+
+    A non-interactive run stops when it first reaches the step. Resuming the recovery then counts as confirmation.
+    """
+    confirm = execution.ports.ask_for_hands
+    is_confirmed = confirm(step) if confirm is not None else step.id in execution.recorder.progress.waited_for
+    if is_confirmed:
+        return {"by": execution.recorder.by}
     # An instruction from an earlier release is a single line that includes its command.
     task, _, details = step.instruction.partition("\n")
     if task.endswith(":"):
         details = hint("Run:", details)
     raise HandsNeeded(
         f"manual step required: {task.rstrip('.:') if details else task}",
-        subject=step.node or work.plan.cluster,
+        subject=step.node or execution.plan.cluster,
         next_step=hint(
             details,
             "After you complete this step, resume the recovery:",
-            ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+            ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
         ),
     )
 
@@ -546,139 +559,150 @@ PROCEDURES = {
 }
 
 
-def carry_out_steps(work: Work) -> None:
-    """Carry out every step that is not done. Raises StepFailed, HandsNeeded, Cancelled, Busy."""
-    wanted = _wanted(work)
-    for phase in _phases([step for step in work.plan.steps if step.id in wanted]):
-        _run_phase(phase, work)
+def carry_out_steps(execution: Work) -> None:
+    """Execute all pending steps. Raises StepFailed, HandsNeeded, Cancelled or Busy."""
+    pending = _wanted(execution)
+    for phase in _phases([step for step in execution.plan.steps if step.id in pending]):
+        _run_phase(phase, execution)
 
 
-def undo_steps(work: Work) -> None:
-    """Undo, last phase first, every step that was begun. Raises StepFailed, Cancelled, Busy."""
-    touched = set(work.recorder.progress.touched)
-    begun = [step for step in work.plan.steps if step.id in touched and PROCEDURES[step.kind].undo is not None]
-    for phase in reversed(_phases(begun)):
-        _run_phase(phase, work, undoes=True)
+def undo_steps(execution: Work) -> None:
+    """Undo every started step, in reverse phase order. Raises StepFailed, Cancelled or Busy."""
+    touched = set(execution.recorder.progress.touched)
+    undoable = [step for step in execution.plan.steps if step.id in touched and PROCEDURES[step.kind].undo is not None]
+    for phase in reversed(_phases(undoable)):
+        _run_phase(phase, execution, undoes=True)
 
 
 def _phases(steps: Sequence[Step]) -> list[list[Step]]:
     return [list(group) for _, group in groupby(steps, key=lambda step: step.phase)]
 
 
-def _wanted(work: Work) -> set[str]:
-    """Return the steps to carry out: those not done, and those whose work is needed and not here any more."""
-    steps = work.plan.steps
-    done = work.recorder.progress.done
-    wanted = {step.id for step in steps if step.id not in done}
-    unplaced = {step.member for step in steps if isinstance(step, PlaceData | TalosBootstrap) and step.id in wanted}
+def _wanted(execution: Work) -> set[str]:
+    """Return the IDs of the unfinished steps, and of finished steps whose results are needed but were lost."""
+    steps = execution.plan.steps
+    done = execution.recorder.progress.done
+    pending = {step.id for step in steps if step.id not in done}
+    unplaced = {step.member for step in steps if isinstance(step, PlaceData | TalosBootstrap) and step.id in pending}
     builds = [step for step in steps if isinstance(step, BuildData)]
-    wanted |= {step.id for step in builds if step.member in unplaced and not source_data.is_built(step, work)}
-    if any(step.id in wanted for step in builds):
+    pending |= {step.id for step in builds if step.member in unplaced and not source_data.is_built(step, execution)}
+    if any(step.id in pending for step in builds):
         fetches = [step for step in steps if isinstance(step, FetchSnapshot | FetchSurvivor) and step.id in done]
-        wanted |= {step.id for step in fetches if not source_data.is_fetched(step, work)}
-    if any(isinstance(step, MembersWait) and step.id in wanted for step in steps):
+        pending |= {step.id for step in fetches if not source_data.is_fetched(step, execution)}
+    if any(isinstance(step, MembersWait) and step.id in pending for step in steps):
         started = [step for step in steps if isinstance(step, StartEtcd) and step.id in done]
-        wanted |= {step.id for step in started if node_steps.look_if_ended(step.node, work) is not None}
-    return wanted
+        pending |= {step.id for step in started if node_steps.look_if_ended(step.node, execution) is not None}
+    return pending
 
 
-def _run_phase(steps: Sequence[Step], work: Work, *, undoes: bool = False) -> None:
-    """Run these side by side, and raise what stopped the phase: a failure first, then a person's turn, then a request."""
-    cancellation = work.context.cancellation
+def _run_phase(steps: Sequence[Step], execution: Work, *, undoes: bool = False) -> None:
+    """Run the steps of one phase concurrently.
+
+    If several steps raise, StepFailed takes precedence over HandsNeeded, which takes precedence over Cancelled.
+    """
+    cancellation = execution.context.cancellation
     if cancellation.is_cancelled:
-        raise _stopped(work, undoes=undoes)
+        raise _stopped(execution, undoes=undoes)
 
-    def unless_cancelled(step: Step) -> EtcdDrError | None:
-        return None if cancellation.is_cancelled else _act(step, work, undoes=undoes)
+    def run_unless_cancelled(step: Step) -> EtcdDrError | None:
+        return None if cancellation.is_cancelled else _act(step, execution, undoes=undoes)
 
-    if all(isinstance(step, ByHand) for step in steps):  # asked in this thread, where a signal ends the question
-        ended = [unless_cancelled(step) for step in steps]
+    # Prompt in this thread, so that a signal can interrupt the prompt.
+    if all(isinstance(step, ByHand) for step in steps):
+        results = [run_unless_cancelled(step) for step in steps]
     else:
-        width = min(len(steps), work.limits.parallel_steps)
-        with ThreadPoolExecutor(width, thread_name_prefix="step") as pool:
-            ended = list(pool.map(unless_cancelled, steps))
-    raised = [(step, error) for step, error in zip(steps, ended, strict=True) if error is not None]
-    failed = [(step, error) for step, error in raised if not isinstance(error, Cancelled | HandsNeeded)]
+        workers = min(len(steps), execution.limits.parallel_steps)
+        with ThreadPoolExecutor(workers, thread_name_prefix="step") as pool:
+            results = list(pool.map(run_unless_cancelled, steps))
+    errors = [(step, error) for step, error in zip(steps, results, strict=True) if error is not None]
+    failed = [(step, error) for step, error in errors if not isinstance(error, Cancelled | HandsNeeded)]
     if failed:
         step, error = failed[0]
-        raise _failed(step, error, work, others=len(failed) - 1, undoes=undoes) from error
-    for step, error in raised:
+        raise _failed(step, error, execution, others=len(failed) - 1, undoes=undoes) from error
+    for step, error in errors:
         if isinstance(error, HandsNeeded):
-            work.recorder.write(EntryKind.STOPPED, step=step, detail=error.message)
+            execution.recorder.write(EntryKind.STOPPED, step=step, detail=error.message)
             raise error
-    if raised or cancellation.is_cancelled:
-        raise _stopped(work, undoes=undoes)
+    if errors or cancellation.is_cancelled:
+        raise _stopped(execution, undoes=undoes)
 
 
-def _act(step: Step, work: Work, *, undoes: bool) -> EtcdDrError | None:
-    """Carry a step out, or undo it, and return what it raised; what writing the journal raises is raised."""
-    recorder = work.recorder
-    clock = work.context.clock
-    procedure = PROCEDURES[step.kind]
-    act = procedure.undo if undoes else procedure.carry_out
-    if act is None:  # it has no undo, and is never carried out in its place
+def _act(step: Step, execution: Work, *, undoes: bool) -> EtcdDrError | None:
+    """Execute or undo a step, and return its error, or None on success. Journal write errors are raised."""
+    recorder = execution.recorder
+    clock = execution.context.clock
+    handler = PROCEDURES[step.kind]
+    action = handler.undo if undoes else handler.carry_out
+    if action is None:  # The step has nothing to undo.
         return None
-    intent, done = (EntryKind.UNDO_INTENT, EntryKind.UNDONE) if undoes else (EntryKind.INTENT, EntryKind.DONE)
-    recorder.write(intent, step=step, detail=(undoes and step.undo) or step.title)
-    begun = clock.monotonic()
+
+    intent = EntryKind.UNDO_INTENT if undoes else EntryKind.INTENT
+    done = EntryKind.UNDONE if undoes else EntryKind.DONE
+    recorder.write(intent, step=step, detail=step.undo if undoes and step.undo else step.title)
+    started_at = clock.monotonic()
     try:
-        facts = act(step, work)
+        facts = action(step, execution)
     except (Cancelled, HandsNeeded) as error:
         return error
-    except EtcdDrError as raised:
-        told, seconds = source_data.explained(raised, work), clock.monotonic() - begun
-        recorder.write(EntryKind.FAILED, step=step, detail=str(told), seconds=seconds, facts={"error_code": told.code})
-        return told
-    recorder.write(done, step=step, seconds=clock.monotonic() - begun, facts=facts)
+    except EtcdDrError as error:
+        failure = source_data.explained(error, execution)
+        seconds = clock.monotonic() - started_at
+        recorder.write(
+            EntryKind.FAILED, step=step, detail=str(failure), seconds=seconds, facts={"error_code": failure.code}
+        )
+        return failure
+    recorder.write(done, step=step, seconds=clock.monotonic() - started_at, facts=facts)
     return None
 
 
-def _stopped(work: Work, *, undoes: bool) -> Cancelled:
-    """Write that the run was stopped, and return the error that says so."""
-    told = f"the recovery was interrupted ({work.context.cancellation.reason or 'stop requested'})"
-    work.recorder.write(EntryKind.STOPPED, detail=told)
-    return Cancelled(told, subject=f"recovery {work.recovery_id}", next_step=_next_commands(work, undoes=undoes))
+def _stopped(execution: Work, *, undoes: bool) -> Cancelled:
+    """Record the interruption in the journal, and return the error to raise."""
+    message = f"the recovery was interrupted ({execution.context.cancellation.reason or 'stop requested'})"
+    execution.recorder.write(EntryKind.STOPPED, detail=message)
+    return Cancelled(
+        message, subject=f"recovery {execution.recovery_id}", next_step=_next_commands(execution, undoes=undoes)
+    )
 
 
-def _failed(step: Step, error: EtcdDrError, work: Work, *, others: int, undoes: bool) -> StepFailed:
-    more = f" ({count(others, 'other step')} in this phase also failed)" if others else ""
-    place = f" on {step.node}" if step.node and step.node not in step.title else ""
-    cause = error.next_step
+def _failed(step: Step, error: EtcdDrError, execution: Work, *, others: int, undoes: bool) -> StepFailed:
+    others_suffix = f" ({count(others, 'other step')} in this phase also failed)" if others else ""
+    node_suffix = f" on {step.node}" if step.node and step.node not in step.title else ""
+    advice = error.next_step
     if isinstance(error, StoreError) and step.kind in _WRITES_TO_THE_STORE:
-        cause = hint(
-            cause,
+        advice = hint(
+            advice,
             "If the store remains unavailable, continue without it:",
-            ShellCommand(f"etcd-dr recover resume {work.recovery_id} --without-store"),
+            ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --without-store"),
         )
     return StepFailed(
-        f"step {step.id} failed{place}{more}: {error}",
-        subject=f"recovery {work.recovery_id}",
-        next_step=hint(cause, _next_commands(work, undoes=undoes)),
+        f"step {step.id} failed{node_suffix}{others_suffix}: {error}",
+        subject=f"recovery {execution.recovery_id}",
+        next_step=hint(advice, _next_commands(execution, undoes=undoes)),
         context={
             "step": step.id,
             "node": step.node or None,
             "error_code": error.code,
-            "is_verified": _is_verified(work),
+            "is_verified": _is_verified(execution),
             **error.context,
         },
     )
 
 
-def _is_verified(work: Work) -> bool:
-    """Whether the recovered cluster was verified: then it serves, whatever fails afterwards."""
-    return work.facts_of("verify-cluster", "talos-verify") is not None
+def _is_verified(execution: Work) -> bool:
+    """Return whether the recovered cluster passed verification, after which failed steps do not affect its data."""
+    return execution.facts_of("verify-cluster", "talos-verify") is not None
 
 
-def _next_commands(work: Work, *, undoes: bool) -> str:
-    back = ShellCommand(f"etcd-dr recover abort {work.recovery_id}")
+def _next_commands(execution: Work, *, undoes: bool) -> str:
+    abort_command = ShellCommand(f"etcd-dr recover abort {execution.recovery_id}")
     if undoes:
-        return hint("To continue the abort, run:", back)
-    on = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {work.recovery_id}"))
-    if _is_verified(work):
+        return hint("To continue the abort, run:", abort_command)
+    resume_hint = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"))
+    if _is_verified(execution):
         return hint(
             "The cluster has been verified and is serving requests. The remaining steps do not affect its data.",
-            on,
+            resume_hint,
             "Aborting now discards all writes made since the cluster was recovered. To abort anyway, run:",
-            back,
+            abort_command,
         )
-    return hint(on, "To abort the recovery, run:", back)
+    return hint(resume_hint, "To abort the recovery, run:", abort_command)

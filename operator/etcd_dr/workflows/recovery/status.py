@@ -1,11 +1,6 @@
-"""How far recoveries are, from their journals alone, and the lock that lets one of them at a time work on a cluster.
+"""Report the progress of recoveries from their journals.
 
-- The lock is `recoveries/lock.json`, put if absent, in the store that all share. It is kept while a recovery can be
-  resumed, and released when it is finished or aborted. It never expires: its holder may be waiting for a person.
-- The holder (the same person, from the same state directory) may resume that recovery, and anyone else only with
-  `take_over`; then the answer says who held it.
-- A store that cannot put if absent looks first and puts then; `is_certain` is False, and the answer says so.
-- Looking writes nothing, also not what one journal has and its mirror lacks.
+Reading the status never writes anything, not even to synchronize a journal with its mirror.
 """
 
 from __future__ import annotations
@@ -54,14 +49,17 @@ from etcd_dr.workflows.recovery.journal import StoreJournal, known_plan
 REPORTED_FOR = timedelta(days=1)
 _NEWEST = 3
 _MOST_RECOVERIES = 10
-"""So many are looked through for one that ended well."""
+"""The number of recent recoveries to search for a successful restore."""
 _MOST_ENTRIES = 2_000
 
 
 @dataclass(frozen=True, slots=True)
 class HeldLock:
-    """`taken_from` is the lock that was taken over. `is_certain`: the store keeps two writers apart. `is_new`: the
-    cluster was not locked before."""
+    """The result of acquiring the recovery lock.
+
+    `is_atomic` is False if the store lacks conditional writes, so the lock may not be exclusive. `taken_from` is the
+    previous lock after a takeover. `is_new` is True if the cluster was not already locked.
+    """
 
     lock: RecoveryLock
     is_certain: bool
@@ -74,124 +72,126 @@ def lock_key(layout: ClusterLayout) -> str:
 
 
 def read_lock(archive: Archive) -> RecoveryLock | None:
-    """Return the lock of the recovery that is in progress, None where none is. Raises JournalDamaged, StoreError."""
+    """Return the active recovery lock, or None if there is no active lock. Raises JournalDamaged or StoreError."""
     store = archive.store
     key = lock_key(archive.layout)
     try:
-        found = parse(RecoveryLock, store.get(key, limit_bytes=MAX_LOCK_BYTES), subject=store.url(key))
+        lock = parse(RecoveryLock, store.get(key, limit_bytes=MAX_LOCK_BYTES), subject=store.url(key))
     except ObjectMissing:
         return None
-    return found if found.released_at is None else None
+    return lock if lock.released_at is None else None
 
 
-def acquire_lock(archive: Archive, wanted: RecoveryLock, *, take_over: bool = False) -> HeldLock:
-    """Take the lock, or find that it is ours already.
+def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool = False) -> HeldLock:
+    """Acquire the recovery lock, or return it if the caller already holds it.
 
-    Raises RecoveryLocked where another recovery holds it, or another holder of this one without `take_over`;
-    StoreError where the store cannot be asked.
+    The holder is identified by user and state directory. Another holder's lock can be taken only for the same recovery,
+    and only with `take_over`. Raises RecoveryLocked otherwise, and StoreError if the store is unavailable.
     """
-    is_certain = archive.store.guarantees().put_if_absent
-    held = read_lock(archive)
-    if held is None:
-        _put_first(archive, wanted)
-        return HeldLock(wanted, is_certain, is_new=True)
-    if (held.recovery_id, held.by, held.place) == (wanted.recovery_id, wanted.by, wanted.place):
-        return HeldLock(held, is_certain)
-    if held.recovery_id != wanted.recovery_id or not take_over:
-        raise _locked(archive, held, wanted)
-    archive.store.put(lock_key(archive.layout), canonical_json(wanted), if_absent=False)
-    return HeldLock(wanted, is_certain, taken_from=held)
+    is_atomic = archive.store.guarantees().put_if_absent
+    current = read_lock(archive)
+    if current is None:
+        _put_first(archive, requested)
+        return HeldLock(requested, is_atomic, is_new=True)
+    if (current.recovery_id, current.by, current.place) == (requested.recovery_id, requested.by, requested.place):
+        return HeldLock(current, is_atomic)
+    if current.recovery_id != requested.recovery_id or not take_over:
+        raise _locked(archive, current, requested)
+    archive.store.put(lock_key(archive.layout), canonical_json(requested), if_absent=False)
+    return HeldLock(requested, is_atomic, taken_from=current)
 
 
 def release_lock(archive: Archive, recovery_id: str) -> bool:
-    """Release the lock where it is this recovery's; return whether it was. Raises StoreError.
+    """Release the lock if it belongs to the given recovery, and return whether it did.
 
-    A store that refuses to delete (Object Lock, no right to) gets the same record with the time of its release.
+    If Object Lock or missing permissions prevent deletion, the lock is marked as released instead. Raises StoreError.
     """
-    held = read_lock(archive)
+    current = read_lock(archive)
     key = lock_key(archive.layout)
-    if held is None or held.recovery_id != recovery_id:
+    if current is None or current.recovery_id != recovery_id:
         return False
     try:
         archive.store.delete(key)
     except (ObjectLocked, StoreDenied):
-        released = held.model_copy(update={"released_at": archive.context.clock.now()})
+        released = current.model_copy(update={"released_at": archive.context.clock.now()})
         archive.store.put(key, canonical_json(released), if_absent=False)
     return True
 
 
-def _put_first(archive: Archive, wanted: RecoveryLock) -> None:
-    """Take the lock where no recovery holds it, replacing one that was released."""
+def _put_first(archive: Archive, requested: RecoveryLock) -> None:
+    """Create the lock object, or overwrite a released lock. Raises RecoveryLocked if another writer wins the race."""
     store = archive.store
     key = lock_key(archive.layout)
-    body = canonical_json(wanted)
+    body = canonical_json(requested)
     try:
         store.put(key, body, if_absent=True)
     except ObjectExists as error:
-        held = read_lock(archive)
-        if held == wanted:
-            return  # ours: the answer to the first try was lost
-        if held is not None:
-            raise _locked(archive, held, wanted) from error
+        current = read_lock(archive)
+        if current == requested:
+            return  # An earlier attempt succeeded, but its response was lost.
+        if current is not None:
+            raise _locked(archive, current, requested) from error
         store.put(key, body, if_absent=False)
-    held = read_lock(archive)
-    if held != wanted:
-        if held is None:
+    current = read_lock(archive)
+    if current != requested:
+        if current is None:
             raise RecoveryLocked(
                 "cannot acquire the recovery lock because it was deleted concurrently",
                 subject=store.url(key),
                 next_step="Try again.",
             )
-        raise _locked(archive, held, wanted)
+        raise _locked(archive, current, requested)
 
 
-def _locked(archive: Archive, held: RecoveryLock, wanted: RecoveryLock) -> RecoveryLocked:
-    since = held.since.strftime("%Y-%m-%d %H:%M:%S UTC")
-    if held.recovery_id == wanted.recovery_id:
+def _locked(archive: Archive, current: RecoveryLock, requested: RecoveryLock) -> RecoveryLocked:
+    since = current.since.strftime("%Y-%m-%d %H:%M:%S UTC")
+    if current.recovery_id == requested.recovery_id:
         next_step = hint(
-            f"If you are sure that {held.by} is no longer running the recovery, take it over:",
-            ShellCommand(f"etcd-dr recover resume {held.recovery_id} --take-over"),
+            f"If you are sure that {current.by} is no longer running the recovery, take it over:",
+            ShellCommand(f"etcd-dr recover resume {current.recovery_id} --take-over"),
         )
     else:
         next_step = hint(
             "Check the progress of that recovery:",
-            ShellCommand(f"etcd-dr recover status {held.recovery_id}"),
+            ShellCommand(f"etcd-dr recover status {current.recovery_id}"),
             "To finish it, run:",
-            ShellCommand(f"etcd-dr recover resume {held.recovery_id}"),
+            ShellCommand(f"etcd-dr recover resume {current.recovery_id}"),
             "To abort it, run:",
-            ShellCommand(f"etcd-dr recover abort {held.recovery_id}"),
+            ShellCommand(f"etcd-dr recover abort {current.recovery_id}"),
         )
     return RecoveryLocked(
-        f"the cluster is locked by recovery {held.recovery_id} (held by {held.by} since {since}, state directory "
-        f"{held.place})",
+        f"the cluster is locked by recovery {current.recovery_id} (held by {current.by} since {since}, state directory "
+        f"{current.place})",
         subject=archive.store.url(lock_key(archive.layout)),
         next_step=next_step,
         context={
-            "recovery_id": held.recovery_id,
-            "by": held.by,
-            "place": held.place,
-            "since": exact_time_document(held.since),
+            "recovery_id": current.recovery_id,
+            "by": current.by,
+            "place": current.place,
+            "since": exact_time_document(current.since),
         },
     )
 
 
-def only_unfinished(journal: JournalStore, said: str | None, *, lock: RecoveryLock | None = None) -> str | None:
-    """Return the id that begins with `said`, else that of the only recovery that has not ended; None: all have.
+def only_unfinished(journal: JournalStore, id_prefix: str | None, *, lock: RecoveryLock | None = None) -> str | None:
+    """Return the recovery ID that matches `id_prefix`, or by default the ID of the only unfinished recovery.
 
-    One that holds the `lock` has not: it was cut off before it stored its plan, or before it wrote its report. Raises
-    RecoveryError where none is known, and where several have not ended. An id that is said is returned even where it is
-    not known.
+    A prefix without a unique match is returned unchanged. If no journal is unfinished, the recovery that holds `lock`
+    is selected, because it was interrupted before saving its plan or report. Return None if all recoveries are
+    complete.
+
+    Without a prefix, raises RecoveryError if there are no recoveries or several are unfinished.
     """
-    known = list(journal.recovery_ids())
-    if said is not None:
-        meant = [each for each in known if each.startswith(said)]
-        return meant[0] if len(meant) == 1 else said
-    unfinished = [each for each in known if _is_unfinished(journal, each)]
+    recovery_ids = list(journal.recovery_ids())
+    if id_prefix is not None:
+        matches = [recovery_id for recovery_id in recovery_ids if recovery_id.startswith(id_prefix)]
+        return matches[0] if len(matches) == 1 else id_prefix
+    unfinished = [recovery_id for recovery_id in recovery_ids if _is_unfinished(journal, recovery_id)]
     if not unfinished and lock is not None:
         return lock.recovery_id
     if len(unfinished) == 1:
         return unfinished[0]
-    if not known:
+    if not recovery_ids:
         raise RecoveryError(
             "no recoveries found",
             subject=journal.place,
@@ -204,14 +204,14 @@ def only_unfinished(journal: JournalStore, said: str | None, *, lock: RecoveryLo
     if not unfinished:
         return None
     raise RecoveryError(
-        f"{len(unfinished)} of {len(known)} recoveries are unfinished: {', '.join(unfinished)}",
+        f"{len(unfinished)} of {len(recovery_ids)} recoveries are unfinished: {', '.join(unfinished)}",
         subject=journal.place,
         next_step=hint("Specify a recovery ID. To list the recoveries, run:", ShellCommand("etcd-dr recover status")),
     )
 
 
 def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:
-    """A journal that cannot be read counts as unfinished, so that it is named."""
+    """Return whether a recovery is unfinished. A damaged journal counts as unfinished, so that the user sees it."""
     try:
         return not JournalProgress.of(journal.entries(recovery_id)).state.is_over
     except JournalDamaged:
@@ -219,33 +219,33 @@ def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:
 
 
 def read_recovery(recovery_id: str, journal: JournalStore, *, archive: Archive | None) -> RecoveryStatus:
-    """Return how far one recovery is. Raises RecoveryError for an unknown one, JournalDamaged, StoreError."""
+    """Return a recovery's status. Raises RecoveryError if it is unknown, JournalDamaged or StoreError."""
     plan = known_plan(recovery_id, journal)
     entries = journal.entries(recovery_id)
     return RecoveryStatus.of(plan, entries, lag=journal.lag, lock=_lock(archive))
 
 
 def read_recoveries(journal: JournalStore, *, archive: Archive | None) -> tuple[RecoveryStatus, ...]:
-    """Return how far all recoveries are, oldest first; one whose journal is damaged is left to `read_recovery`."""
+    """Return the status of every recovery, oldest first, skipping recoveries with damaged journals."""
     lock = _lock(archive)
-    found = []
+    statuses = []
     for recovery_id in journal.recovery_ids():
         try:
-            plan, entries = journal.plan(recovery_id), journal.entries(recovery_id)
+            plan = journal.plan(recovery_id)
+            entries = journal.entries(recovery_id)
         except JournalDamaged:
             continue
         if plan is not None:
-            found.append(RecoveryStatus.of(plan, entries, lag=journal.lag, lock=lock))
-    return tuple(found)
+            statuses.append(RecoveryStatus.of(plan, entries, lag=journal.lag, lock=lock))
+    return tuple(statuses)
 
 
 def last_recovered(journal: StoreJournal) -> RecoveredSnapshot | None:
-    """Return the snapshot that a recovery last brought back and ended well with; None: none is known.
+    """Return the snapshot used by the most recent successful restore, or None if no restore is found.
 
-    A journal that cannot be read, or that nobody vouches for where signers are trusted by name, tells nothing. Raises
-    StoreError.
+    Damaged and untrusted journals are skipped. Raises StoreError.
     """
-    for recovery_id in journal.recovery_ids()[: -_MOST_RECOVERIES - 1 : -1]:
+    for recovery_id in reversed(journal.recovery_ids()[-_MOST_RECOVERIES:]):
         with suppress(JournalDamaged, ManifestInvalid, ManifestVersionUnknown, RecoveryNotVouched, ObjectMissing):
             entries = journal.entries(recovery_id)
             progress = JournalProgress.of(entries)
@@ -266,11 +266,11 @@ def _lock(archive: Archive | None) -> RecoveryLock | None:
 
 
 class RecoveryWatch:
-    """Follows the recovery of one cluster and remembers what cannot change. Safe from any thread.
+    """Tracks a cluster's current recovery by polling the store. Can be called from any thread.
 
-    It looks again and again at the price of two requests while there is no recovery. It follows the one that holds
-    the lock, else the newest that has a journal; what is over is not read again. A damaged journal or lock is a
-    state, not an error. What ended or was damaged more than a day ago and holds no lock is not reported any more.
+    The current recovery is the lock holder, or else the newest recovery with a journal. Completed recoveries are
+    cached, so an idle poll costs two requests. A damaged journal or lock is reported as a state instead of an error.
+    Completed and damaged recoveries are reported for one day.
     """
 
     def __init__(self, archive: Archive) -> None:
@@ -280,17 +280,20 @@ class RecoveryWatch:
         self._over: WatchedRecovery | None = None
         self._looked_through: Sequence[str] = ()
         self.recovered: RecoveredSnapshot | None = None
-        """What the last recovery was made from that ended well, as of the last look at which none was under way."""
+        """The snapshot used by the last successful restore. It is updated only while no recovery is in progress."""
 
     def look(self, *, now: datetime) -> Answer[WatchedRecovery]:
-        """Return how far the current recovery is; neither value nor failure where there is none."""
+        """Return the progress of the current recovery, or an empty result if there is nothing to report."""
         try:
-            found = self._find()
+            recovery = self._find()
         except EtcdDrError as error:
             return Answer.failed(Failure.of(error))
-        is_past = found is not None and _is_past(found)
-        since = time_since(found.changed_at, now=now) if found is not None else None
-        return Answer(None if is_past and (since is None or since > REPORTED_FOR) else found)
+        if recovery is None:
+            return Answer(None)
+        age = time_since(recovery.changed_at, now=now)
+        if _is_past(recovery) and (age is None or age > REPORTED_FOR):
+            return Answer(None)
+        return Answer(recovery)
 
     def _find(self) -> WatchedRecovery | None:
         try:
@@ -299,12 +302,17 @@ class RecoveryWatch:
             return self._damaged("", lock_key(self._layout), error)
         if lock is not None:
             return self._read(lock.recovery_id, lock) or WatchedRecovery.only_locked(lock)
-        known = self._journal.recovery_ids()
-        newest = known[: -_NEWEST - 1 : -1]
-        found = next((found for each in newest if (found := self._read(each, None)) is not None), None)
-        if known != self._looked_through and found is not None and _is_past(found):
-            self._looked_through, self.recovered = known, last_recovered(self._journal)
-        return found
+
+        recovery_ids = self._journal.recovery_ids()
+        for recovery_id in reversed(recovery_ids[-_NEWEST:]):
+            recovery = self._read(recovery_id, None)
+            if recovery is None:
+                continue
+            if recovery_ids != self._looked_through and _is_past(recovery):
+                self.recovered = last_recovered(self._journal)
+                self._looked_through = recovery_ids  # Set last, so that a failed search is retried.
+            return recovery
+        return None
 
     def _lock(self) -> RecoveryLock | None:
         lock = read_lock(self._archive)
@@ -315,26 +323,30 @@ class RecoveryWatch:
         return lock
 
     def _read(self, recovery_id: str, lock: RecoveryLock | None) -> WatchedRecovery | None:
-        """Return how far one is; None where it has no journal."""
+        """Return a recovery's progress, or None if it has no journal."""
         if lock is None and self._over is not None and self._over.recovery_id == recovery_id:
             return self._over
         try:
             entries = self._journal.entries(recovery_id)
         except ObjectMissing:
-            return None  # it is being removed
+            return None  # The journal is being deleted.
         except (JournalDamaged, ManifestInvalid) as error:
             return self._damaged(recovery_id, f"{self._layout.recoveries}{recovery_id}/", error)
         if not entries:
             return None
-        found = WatchedRecovery.of(entries, lock=lock)
-        if found.state.is_over:
-            self._over = found
-        return found
+        recovery = WatchedRecovery.of(entries, lock=lock)
+        if recovery.state.is_over:
+            self._over = recovery
+        return recovery
 
     def _damaged(self, recovery_id: str, key: str, error: EtcdDrError) -> WatchedRecovery | None:
-        changed = [stored.modified_at for stored in self._archive.store.list(key)]
-        return WatchedRecovery.damaged(recovery_id, changed_at=max(changed), why=error.message) if changed else None
+        modified_times = [stored.modified_at for stored in self._archive.store.list(key)]
+        return (
+            WatchedRecovery.damaged(recovery_id, changed_at=max(modified_times), why=error.message)
+            if modified_times
+            else None
+        )
 
 
-def _is_past(found: WatchedRecovery) -> bool:
-    return found.state.is_over or found.state is WatchedState.DAMAGED
+def _is_past(recovery: WatchedRecovery) -> bool:
+    return recovery.state.is_over or recovery.state is WatchedState.DAMAGED

@@ -1,12 +1,11 @@
-"""Steps on Talos' nodes: looked at, copied, wiped, rebooted and waited for, and the one that begins a new cluster.
+"""Recovery steps that inspect, back up, wipe, reboot and bootstrap Talos nodes.
 
-- Looking changes nothing, and asks side by side. Only not to get there at all is an error. What a node does not
-  answer is left open, with the reason: with os:reader everything is seen; a missing role leaves gaps and says which
-  role would fill them.
-- A wipe names its partitions and is confirmed by another boot id: a node that merely went away and came back was not
-  wiped. What it is compared with is in the preflight's facts, so that a wipe that was cut off is known as such.
-- A copy is what lies on the disk. A running etcd writes meanwhile: then its database may not be whole, and the facts
-  say so; what a plan builds from is proven by itself.
+- Inspection is read-only and needs the os:reader role. It fails only if the node's services cannot be listed. Other
+  failed queries are recorded in the report, with the reason.
+- A wipe specifies its partitions and is confirmed by a new boot ID, because a brief outage does not imply a reset. The
+  preflight step records the original boot IDs, so that a resumed recovery can recognize an interrupted wipe.
+- A backup of a running member's files may be inconsistent, and the journal records whether its database is intact. The
+  source data for a restore is verified separately.
 """
 
 from __future__ import annotations
@@ -77,18 +76,19 @@ _ASKED = (
 )
 _TRIES = 3
 _ALLOTTED = re.compile(r"wal/\d+\.tmp")
-_STOPPED_FIRST = "context canceled"  # up to 1.12 a service that is bootstrapped ends as Failed first
+# In Talos 1.12 and earlier, a bootstrap briefly puts the etcd service in the Failed state with this message.
+_STOPPED_FIRST = "context canceled"
 _ROUNDS = 4
 _UPLOADS = 4
 _PIECE_BYTES = 256 << 10
 _REFUSED_SECONDS = 120.0
-"""How long `not ready yet` is taken for an answer that may change."""
+"""How long to retry a request that Talos rejects with `not ready yet`."""
 _UNANSWERED = (MemberUnreachable, MemberTimeout, StreamBroken)
 
 
 @dataclass(frozen=True, slots=True)
 class SeenTalosNode:
-    """Implements ports.control_plane.SeenNode."""
+    """A `SeenNode` that inspects a node through the Talos API."""
 
     name: str
     fleet: TalosFleet
@@ -104,7 +104,7 @@ class SeenTalosNode:
 
 
 class SeenTalosNodes:
-    """Implements ports.control_plane.SeenControlPlane. Which nodes there are is asked once."""
+    """A `SeenControlPlane` for Talos. The node list is fetched on first use and cached."""
 
     platform = PLATFORM
 
@@ -119,61 +119,65 @@ class SeenTalosNodes:
 
 
 def look_at(node: TalosNode, *, name: str, deadline: float, is_assessed: bool = True) -> TalosReport:
-    """Return what a node shows; `deadline` is for each call. Raises EtcdError where its services cannot be asked.
+    """Query a Talos node's state. Raises EtcdError if its services cannot be listed.
 
-    Steps look again and again, and judge nobody: without `is_assessed` the clock is left out, which dates what the
-    log says, and the member list, which takes the whole deadline where there is no quorum.
+    `deadline` applies to each request. Steps that poll set `for_assessment` to False to skip the clock and the member
+    list. The clock is only needed to date log lines, and the member list request times out if there is no quorum.
     """
     services: tuple[ServiceReport, ...] = QUESTIONS["services"](node, deadline)
     etcd = next((service for service in services if service.id == "etcd"), None)
-    asked = [*_ASKED, *(["etcd_log"] if etcd else [])]
-    if is_assessed and etcd is not None:
-        asked += ["clock", *(["members"] if etcd.state == "Running" else [])]
+    queries = list(_ASKED)
+    if etcd is not None:
+        queries.append("etcd_log")
+        if is_assessed:
+            queries.append("clock")
+            if etcd.state == "Running":
+                queries.append("members")
 
-    def answer(question: str) -> Answer[Any]:
+    def run_query(query: str) -> Answer[Any]:
         try:
-            return Answer(QUESTIONS[question](node, deadline))
+            return Answer(QUESTIONS[query](node, deadline))
         except EtcdError as error:
             return Answer.failed(Failure.of(error))
 
     with ThreadPoolExecutor(8, thread_name_prefix="look") as pool:
-        answers = dict(zip(asked, pool.map(answer, asked), strict=True))
-    if "clock" in answers and not answers["clock"].is_known:
-        del answers["clock"]  # it dates the log's lines, which ours does nearly as well
-    return TalosReport(name, services=Answer(services), **answers)
+        results = dict(zip(queries, pool.map(run_query, queries), strict=True))
+    if "clock" in results and not results["clock"].is_known:
+        del results["clock"]  # The local clock is accurate enough to date the log lines.
+    return TalosReport(name, services=Answer(services), **results)
 
 
-def look_at_node(work: Work, name: str) -> TalosReport:
-    """Return what a node shows now. Raises EtcdError where it cannot be asked."""
-    with work.talos(name) as node:
-        return look_at(node, name=name, deadline=work.limits.call_deadline, is_assessed=False)
+def look_at_node(execution: Work, name: str) -> TalosReport:
+    """Return the current state of a Talos node. Raises EtcdError if the node cannot be queried."""
+    with execution.talos(name) as node:
+        return look_at(node, name=name, deadline=execution.limits.call_deadline, is_assessed=False)
 
 
-def boot_id(work: Work, name: str) -> str:
-    """Return what is another one after each boot (proc(5), random/boot_id). Needs os:admin."""
-    with work.talos(name) as node:
-        body = node.read_file(BOOT_ID_FILE, limit_bytes=128, deadline=work.limits.call_deadline)
+def boot_id(execution: Work, name: str) -> str:
+    """Return the kernel's boot ID, which changes on every boot (proc(5), random/boot_id). Requires os:admin."""
+    with execution.talos(name) as node:
+        body = node.read_file(BOOT_ID_FILE, limit_bytes=128, deadline=execution.limits.call_deadline)
     return body.decode("ascii", "replace").strip()
 
 
 def service_text(talos: TalosReport) -> str:
-    """Return the state of etcd's service, in Talos' own words."""
+    """Return the state and status message of the etcd service, as reported by Talos."""
     return f"etcd is {talos.etcd.state or 'unknown'}: {talos.etcd.text}"
 
 
-def is_serving(work: Work, name: str, talos: TalosReport) -> bool:
-    """Whether etcd serves there with a quorum.
+def is_serving(execution: Work, name: str, talos: TalosReport) -> bool:
+    """Return whether etcd is running on the node and has quorum.
 
-    Talos looks 5 s after a start and then every 20 s, with a read through the quorum. The same is asked here in
-    between.
+    Talos runs its health check only 5 s after startup and then every 20 s. To avoid that delay, this function performs
+    its own quorum read if Talos does not report etcd as healthy.
     """
     if talos.etcd.state != "Running":
         return False
     if talos.etcd.is_healthy:
         return True
     try:
-        with work.talos(name) as node:
-            return bool(node.etcd_members(local=True, deadline=work.limits.call_deadline))
+        with execution.talos(name) as node:
+            return bool(node.etcd_members(local=True, deadline=execution.limits.call_deadline))
     except EtcdError:
         return False
 
@@ -182,17 +186,17 @@ def has_failed(talos: TalosReport) -> bool:
     return talos.etcd.state == "Failed" and _STOPPED_FIRST not in talos.etcd.text
 
 
-def preflight(step: steps.TalosPreflight, work: Work) -> Facts:
-    """Look for the tool and for room here, and at all nodes at once, and remember their boots. Changes nothing."""
-    facts = check_this_machine(step, work)
-    with ThreadPoolExecutor(work.limits.parallel_steps, thread_name_prefix="preflight") as pool:
-        looks = {name: pool.submit(_check_node, name, step, work) for name in step.nodes}
-    return facts | {f"boot_id of {name}": look.result() for name, look in looks.items()}
+def preflight(step: steps.TalosPreflight, execution: Work) -> Facts:
+    """Check the local machine and all Talos nodes, and return the nodes' boot IDs for the journal."""
+    facts = check_this_machine(step, execution)
+    with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="preflight") as pool:
+        futures = {name: pool.submit(_check_node, name, step, execution) for name in step.nodes}
+    return facts | {f"boot_id of {name}": future.result() for name, future in futures.items()}
 
 
-def _check_node(name: str, step: steps.TalosPreflight, work: Work) -> str:
-    """Return the node's boot id. Raises what speaks against the plan there."""
-    talos = look_at_node(work, name)
+def _check_node(name: str, step: steps.TalosPreflight, execution: Work) -> str:
+    """Check that the plan can run on the node, and return its boot ID."""
+    talos = look_at_node(execution, name)
     if talos.machine_type.value in ("init", "worker"):
         raise NodeFault(
             f"the node has machine type {talos.machine_type.value}, but a recovery requires controlplane",
@@ -204,64 +208,64 @@ def _check_node(name: str, step: steps.TalosPreflight, work: Work) -> str:
                 ShellCommand(f"talosctl -n {name} edit machineconfig --mode=staged"),
             ),
         )
-    _check_container(name, talos, work)
+    _check_container(name, talos, execution)
     if name == step.target:
-        _check_room(name, talos, work)
+        _check_room(name, talos, execution)
     refuse_forced(talos.launch, node=name)
-    return boot_id(work, name)
+    return boot_id(execution, name)
 
 
-def _check_container(name: str, talos: TalosReport, work: Work) -> None:
-    """Raise NodeFault where the plan wipes or reboots a node that is a container."""
-    is_wiped = _is_wiped(name, work)
-    is_rebooted = any(isinstance(step, steps.TalosReboot) and step.node == name for step in work.plan.steps)
+def _check_container(name: str, talos: TalosReport, execution: Work) -> None:
+    """Raise NodeFault if the plan would wipe or reboot a node that runs in a container."""
+    is_wiped = _is_wiped(name, execution)
+    is_rebooted = any(isinstance(step, steps.TalosReboot) and step.node == name for step in execution.plan.steps)
     if talos.release.is_container and (is_wiped or is_rebooted):
         container = talos.launch.member_name if talos.launch is not None else "NAME"
-        instead = SAVE_AND_REPLACE_CONTAINERS if is_wiped else restart_containers([container])
-        raise NodeFault(IN_CONTAINER, subject=name, next_step=hint("Nothing has been changed yet.", instead))
+        advice = SAVE_AND_REPLACE_CONTAINERS if is_wiped else restart_containers([container])
+        raise NodeFault(IN_CONTAINER, subject=name, next_step=hint("Nothing has been changed yet.", advice))
 
 
-def _is_wiped(name: str, work: Work) -> bool:
-    return any(isinstance(step, steps.TalosWipe) and step.node == name for step in work.plan.steps)
+def _is_wiped(name: str, execution: Work) -> bool:
+    return any(isinstance(step, steps.TalosWipe) and step.node == name for step in execution.plan.steps)
 
 
-def _check_room(name: str, talos: TalosReport, work: Work) -> None:
-    """Raise NodeFault where the snapshot, or what is restored from it, would have no room on the node."""
-    source = work.plan.source
-    size = source.plain_size_bytes or 0 if source is not None else 0
-    is_wiped = _is_wiped(name, work)
-    for short in shortages(talos, source_bytes=size, is_wiped=is_wiped):
+def _check_room(name: str, talos: TalosReport, execution: Work) -> None:
+    """Raise NodeFault if the node does not have enough disk space for the snapshot and the restored data."""
+    source = execution.plan.source
+    size_bytes = (source.plain_size_bytes or 0) if source is not None else 0
+    is_wiped = _is_wiped(name, execution)
+    for shortage in shortages(talos, source_bytes=size_bytes, is_wiped=is_wiped):
         raise NodeFault(
-            f"not enough disk space on {short.mounted_on}: the recovery requires {short.needed_bytes} bytes, but "
-            f"only {short.free_bytes} bytes {'will be free after the wipe' if is_wiped else 'are free'}",
+            f"not enough disk space on {shortage.mounted_on}: the recovery requires {shortage.needed_bytes} bytes, but "
+            f"only {shortage.free_bytes} bytes {'will be free after the wipe' if is_wiped else 'are free'}",
             subject=name,
-            next_step=f"Free disk space on {short.mounted_on}, or give the node a larger disk. Nothing has been "
+            next_step=f"Free disk space on {shortage.mounted_on}, or give the node a larger disk. Nothing has been "
             "changed yet.",
-            context={"free_bytes": short.free_bytes, "needed_bytes": short.needed_bytes},
+            context={"free_bytes": shortage.free_bytes, "needed_bytes": shortage.needed_bytes},
         )
 
 
-def _first_boot(work: Work, name: str) -> object:
-    """Return the boot id that the preflight saw."""
-    return (work.facts_of("talos-preflight") or {}).get(f"boot_id of {name}")
+def _first_boot(execution: Work, name: str) -> object:
+    return (execution.facts_of("talos-preflight") or {}).get(f"boot_id of {name}")
 
 
-def copy_data(step: steps.TalosCopyData, work: Work) -> Facts:
-    """Read every file of the data directory; one that is shorter than it was listed is read again.
+def copy_data(step: steps.TalosCopyData, execution: Work) -> Facts:
+    """Back up the files in the node's etcd data directory to the local workspace.
 
-    Left out is the room that etcd allots ahead for the next file of its log, 64 MB without an entry
-    (wal/file_pipeline.go): it takes as long to read as the log itself.
+    The preallocated WAL file is skipped, because its 64 MB contain no entries (wal/file_pipeline.go).
     """
     sizes: dict[str, int] = {}
-    with work.talos(step.node) as node:
-        for part in ("snap", "wal"):
-            listed = node.list_directory(f"{DATA_DIRECTORY}/member/{part}", deadline=work.limits.call_deadline)
-            for row in listed or ():
-                name = f"{part}/{row.name.rpartition('/')[2]}"
-                if not row.is_directory and not _ALLOTTED.fullmatch(name):
-                    sizes[name] = _copy_file(step, work, node, name, at_least=row.size_bytes)
-    database = work.place.path("copies", step.node, "snap", "db")
-    digest = work.place.digest(database)
+    with execution.talos(step.node) as node:
+        for subdirectory in ("snap", "wal"):
+            listing = node.list_directory(
+                f"{DATA_DIRECTORY}/member/{subdirectory}", deadline=execution.limits.call_deadline
+            )
+            for entry in listing or ():
+                name = f"{subdirectory}/{entry.name.rpartition('/')[2]}"
+                if not entry.is_directory and not _ALLOTTED.fullmatch(name):
+                    sizes[name] = _copy_file(step, execution, node, name, at_least=entry.size_bytes)
+    database = execution.place.path("copies", step.node, "snap", "db")
+    digest = execution.place.digest(database)
     if digest is None:
         raise NodeFault(
             "the node has no database to copy",
@@ -273,53 +277,59 @@ def copy_data(step: steps.TalosCopyData, work: Work) -> Facts:
         "digest": str(digest),
         "size_bytes": sum(sizes.values()),
         "files": len(sizes),
-        "copy": str(work.place.path("copies", step.node)),
+        "copy": str(execution.place.path("copies", step.node)),
         "database_is_whole": examination.is_intact,
         "revision": examination.status.current_revision if examination.status else None,
     }
 
 
-def _copy_file(step: steps.TalosCopyData, work: Work, node: TalosActor, name: str, *, at_least: int) -> int:
-    """Return the size of what was read. Raises NodeFault where it stays short: a node does not say so itself."""
-    path = work.place.path("copies", step.node, *name.split("/"))
-    size = 0
+def _copy_file(step: steps.TalosCopyData, execution: Work, node: TalosActor, name: str, *, at_least: int) -> int:
+    """Download one file from the data directory, and return its size.
+
+    Talos does not report truncated reads, so a download shorter than `min_bytes` is retried. Raises NodeFault if every
+    attempt is truncated.
+    """
+    path = execution.place.path("copies", step.node, *name.split("/"))
+    size_bytes = 0
     for _ in range(_TRIES):
-        digest, size = save_talos_file(work, node, f"{DATA_DIRECTORY}/member/{name}", path, at_least=at_least)
-        if size >= at_least:
-            if digest != work.place.digest(path):
+        digest, size_bytes = save_talos_file(
+            execution, node, f"{DATA_DIRECTORY}/member/{name}", path, at_least=at_least
+        )
+        if size_bytes >= at_least:
+            if digest != execution.place.digest(path):
                 raise NodeFault(
                     f"the local copy of {name} does not match the data read from the node", subject=step.node
                 )
-            return size
-    raise NodeFault(f"received only {size} of {at_least} bytes of {name}", subject=step.node)
+            return size_bytes
+    raise NodeFault(f"received only {size_bytes} of {at_least} bytes of {name}", subject=step.node)
 
 
-def wipe(step: steps.TalosWipe, work: Work) -> Facts:
-    """Reset the node where it has data, and return when it has booted anew and waits with an empty data directory."""
-    talos = look_at_node(work, step.node)
-    boot = boot_id(work, step.node)
+def wipe(step: steps.TalosWipe, execution: Work) -> Facts:
+    """Reset the node and wait for it to reboot, unless it has no etcd data and etcd is not running."""
+    talos = look_at_node(execution, step.node)
+    boot = boot_id(execution, step.node)
     if talos.has_data is False and talos.etcd.state != "Running":
-        return {"boot_id": boot, "was_reset": boot != _first_boot(work, step.node)}
-    return {"boot_id": reset_and_wait(step.node, step.labels, work, boot=boot), "was_reset": True}
+        return {"boot_id": boot, "was_reset": boot != _first_boot(execution, step.node)}
+    return {"boot_id": reset_and_wait(step.node, step.labels, execution, boot=boot), "was_reset": True}
 
 
-def reset_and_wait(name: str, labels: tuple[str, ...], work: Work, *, boot: str) -> str:
-    """Wipe these partitions, wait for another boot than `boot` and return its id.
+def reset_and_wait(name: str, labels: tuple[str, ...], execution: Work, *, boot: str) -> str:
+    """Wipe the given partitions, wait until the boot ID differs from `boot`, and return the new boot ID.
 
-    Raises NodeFault where the node came back with its data.
+    Raises NodeFault if the node still has its etcd data after the reboot.
     """
-    limits = work.limits
-    with work.talos(name) as node:
+    limits = execution.limits
+    with execution.talos(name) as node:
         try:
             node.reset(labels, deadline=limits.change_deadline)
         except (MemberUnreachable, MemberTimeout, StreamBroken) as error:
-            work.warn("recovery.reset_unanswered", node=name, error=error)
+            execution.warn("recovery.reset_unanswered", node=name, error=error)
 
-    def look() -> str:
-        now = _next_boot(work, name, after=boot)
-        talos = look_at_node(work, name)
-        if work.plan.way is Way.REPLACE:
-            return now
+    def check() -> str:
+        current_boot = _next_boot(execution, name, after=boot)
+        talos = look_at_node(execution, name)
+        if execution.plan.way is Way.REPLACE:
+            return current_boot
         if talos.etcd.state not in RECOVERABLE_STATES:
             raise NotYet(f"{name}: {service_text(talos)}")
         if talos.has_data is not False:
@@ -333,25 +343,25 @@ def reset_and_wait(name: str, labels: tuple[str, ...], work: Work, *, boot: str)
                 ),
                 context={"labels": ", ".join(labels)},
             )
-        return now
+        return current_boot
 
-    return work.retry(look, seconds=limits.reboot_deadline)
+    return execution.retry(check, seconds=limits.reboot_deadline)
 
 
-def _next_boot(work: Work, name: str, *, after: object) -> str:
-    """Return the boot id once it is another one."""
-    now = boot_id(work, name)
-    if not now or now == after:
+def _next_boot(execution: Work, name: str, *, after: object) -> str:
+    """Return the node's boot ID. Raises NotYet if the node has not rebooted."""
+    current_boot = boot_id(execution, name)
+    if not current_boot or current_boot == after:
         raise NotYet(f"{name}: the node has not rebooted")
-    return now
+    return current_boot
 
 
-def await_ready(step: steps.TalosAwaitReady, work: Work) -> Facts:
-    """Return when etcd on every node waits for a cluster, with an empty data directory, and the machine is settled."""
+def await_ready(step: steps.TalosAwaitReady, execution: Work) -> Facts:
+    """Wait until every node is ready for bootstrap, with an empty data directory and a synchronized clock."""
 
-    def look() -> Facts:
+    def check() -> Facts:
         for name in step.nodes:
-            talos = look_at_node(work, name)
+            talos = look_at_node(execution, name)
             if talos.etcd.state not in RECOVERABLE_STATES:
                 raise NotYet(f"{name}: {service_text(talos)}")
             if talos.has_data is not False:
@@ -362,22 +372,24 @@ def await_ready(step: steps.TalosAwaitReady, work: Work) -> Facts:
                 raise NotYet(f"{name}: the node's clock is not synchronized")
         return {"nodes": len(step.nodes)}
 
-    return work.retry(look, seconds=step.deadline_seconds)
+    return execution.retry(check, seconds=step.deadline_seconds)
 
 
-def reboot(step: steps.TalosReboot, work: Work) -> Facts:
-    """Reboot a node whose etcd does not run, and return when it has booted anew."""
-    limits = work.limits
-    first = _first_boot(work, step.node)
-    if boot_id(work, step.node) == first:
-        with work.talos(step.node) as node:
+def reboot(step: steps.TalosReboot, execution: Work) -> Facts:
+    """Reboot the node unless it has rebooted since the preflight step, and wait for it to come back."""
+    limits = execution.limits
+    original_boot = _first_boot(execution, step.node)
+    if boot_id(execution, step.node) == original_boot:
+        with execution.talos(step.node) as node:
             node.reboot(deadline=limits.change_deadline)
-    found = work.retry(lambda: _next_boot(work, step.node, after=first), seconds=limits.reboot_deadline)
-    return {"boot_id": found}
+    new_boot = execution.retry(
+        lambda: _next_boot(execution, step.node, after=original_boot), seconds=limits.reboot_deadline
+    )
+    return {"boot_id": new_boot}
 
 
 class _State(Enum):
-    """How far a node is that is to be restored."""
+    """The progress of an etcd restore on a Talos node."""
 
     HEALTHY = auto()
     RESTORING = auto()
@@ -385,32 +397,37 @@ class _State(Enum):
     EMPTY = auto()
 
 
-def bootstrap(step: steps.TalosBootstrap, work: Work) -> Facts:
-    """Return when the node serves as the member that was computed. Raises NodeFault with Talos' own reason.
+def bootstrap(step: steps.TalosBootstrap, execution: Work) -> Facts:
+    """Bootstrap etcd from the prepared snapshot, and wait until the node serves as the planned member.
 
-    - Whatever cut off an earlier run, a node is healthy, busy restoring, left with the remains of a failed restore,
-      or empty. Remains are wiped: Bootstrap refuses a directory that is not empty, and Talos copies the database into
-      it before it checks its hash.
-    - Bootstrap comes right after the upload: Talos takes whatever file lies there. It answers before it restores; a
-      node that reboots meanwhile forgets that it was to restore, and is bootstrapped again.
+    The step can resume from any `_BootstrapState`. Data left by a failed restore is wiped first, because Talos copies
+    the database before it checks the hash, and rejects a bootstrap if the data directory is not empty.
+
+    The Bootstrap call immediately follows the upload, because Talos uses whichever file was uploaded last. The restore
+    is asynchronous and does not survive a reboot, so a node that reboots is bootstrapped again.
+
+    Raises NodeFault with the reason from Talos if the restore fails.
     """
-    uploads = wipes = 0
+    uploads = 0
+    wipes = 0
     for _ in range(_ROUNDS):
-        state = work.retry(lambda: _state(look_at_node(work, step.node), work), seconds=step.deadline_seconds)
+        state = execution.retry(
+            lambda: _state(look_at_node(execution, step.node), execution), seconds=step.deadline_seconds
+        )
         if state is _State.HEALTHY:
-            return _served(step, work) | {"uploads": uploads, "wiped_again": wipes}
-        boot = boot_id(work, step.node)
+            return _served(step, execution) | {"uploads": uploads, "wiped_again": wipes}
+        boot = boot_id(execution, step.node)
         if state is _State.REMAINS:
             wipes += 1
-            _refuse_container(step.node, work)
-            reset_and_wait(step.node, step.labels, work, boot=boot)
+            _refuse_container(step.node, execution)
+            reset_and_wait(step.node, step.labels, execution, boot=boot)
             continue
         if state is _State.EMPTY:
-            _check_others(step, work)
-            uploads += _upload(step, work)
-            if not _call(step, work):
+            _check_others(step, execution)
+            uploads += _upload(step, execution)
+            if not _call(step, execution):
                 continue
-        work.retry(partial(_check_restored, step, work, boot=boot), seconds=step.deadline_seconds)
+        execution.retry(partial(_check_restored, step, execution, boot=boot), seconds=step.deadline_seconds)
     raise NodeFault(
         f"etcd is still not running after {_ROUNDS} bootstrap attempts, possibly because the node keeps rebooting",
         subject=step.node,
@@ -423,9 +440,9 @@ def bootstrap(step: steps.TalosBootstrap, work: Work) -> Facts:
     )
 
 
-def _refuse_container(name: str, work: Work) -> None:
-    """Raise NodeFault for a container with the remains of a failed restore: Talos cannot wipe it."""
-    if look_at_node(work, name).release.is_container:
+def _refuse_container(name: str, execution: Work) -> None:
+    """Raise NodeFault if the node is a container, because Talos cannot wipe a container after a failed restore."""
+    if look_at_node(execution, name).release.is_container:
         raise NodeFault(
             "the node has leftover data from a failed restore, and Talos cannot wipe a node that runs in a container",
             subject=name,
@@ -433,24 +450,27 @@ def _refuse_container(name: str, work: Work) -> None:
         )
 
 
-def _state(talos: TalosReport, work: Work) -> _State:
-    """Return how far the node is. Raises NotYet while it boots or its directory could not be looked at."""
+def _state(talos: TalosReport, execution: Work) -> _State:
+    """Return the node's restore state. Raises NotYet if it is booting or its data directory cannot be read."""
     if talos.has_data is None or not talos.etcd.state:
         raise NotYet(f"{talos.address} is not responding")
     if talos.has_data is False:
         if talos.etcd.state in ("Waiting", "Starting", "Initialized"):
             raise NotYet(f"{talos.address}: {service_text(talos)}")
         return _State.EMPTY
-    if is_serving(work, talos.address, talos):
+    if is_serving(execution, talos.address, talos):
         return _State.HEALTHY
     return _State.REMAINS if has_failed(talos) else _State.RESTORING
 
 
-def _check_others(step: steps.TalosBootstrap, work: Work) -> None:
-    """Raise NodeFault where another node has data: ids follow from the peer URL alone (Talos restores with an empty
-    token), and so an unwiped member of an earlier attempt could join this one."""
+def _check_others(step: steps.TalosBootstrap, execution: Work) -> None:
+    """Raise NodeFault if any other node still has etcd data.
+
+    Talos restores with an empty cluster token, so IDs depend only on the peer URL. A member left over from an earlier
+    attempt could therefore join the new cluster.
+    """
     for name in step.others:
-        talos = look_at_node(work, name)
+        talos = look_at_node(execution, name)
         if talos.has_data is not False:
             raise NodeFault(
                 "cannot bootstrap the new cluster because this node still has etcd data",
@@ -464,52 +484,54 @@ def _check_others(step: steps.TalosBootstrap, work: Work) -> None:
             )
 
 
-def _upload(step: steps.TalosBootstrap, work: Work) -> int:
-    """Upload, and again where it breaks off; return how many times it took."""
-    database = built_directory(work, step.member) / DATABASE
-    size = work.place.size_bytes(database)
-    if size is None:
-        raise RecoveryError("the snapshot to upload has not been prepared on this machine", subject=work.recovery_id)
+def _upload(step: steps.TalosBootstrap, execution: Work) -> int:
+    """Upload the prepared snapshot, retrying after connection errors, and return the number of attempts."""
+    database = built_directory(execution, step.member) / DATABASE
+    size_bytes = execution.place.size_bytes(database)
+    if size_bytes is None:
+        raise RecoveryError(
+            "the snapshot to upload has not been prepared on this machine", subject=execution.recovery_id
+        )
 
     def send() -> None:
-        with work.talos(step.node) as node:
-            node.upload_snapshot(_pieces(database, work), deadline=work.limits.copy_deadline(size))
+        with execution.talos(step.node) as node:
+            node.upload_snapshot(_pieces(database, execution), deadline=execution.limits.copy_deadline(size_bytes))
 
     for attempt in range(1, _UPLOADS + 1):
-        work.context.raise_if_cancelled()
+        execution.context.raise_if_cancelled()
         try:
-            _while_not_ready(send, work)
+            _while_not_ready(send, execution)
         except _UNANSWERED as error:
             if attempt == _UPLOADS:
                 raise
-            work.warn("recovery.upload_broken", node=step.node, error=error)
-            work.ports.pause(work.limits.look_again_seconds)
+            execution.warn("recovery.upload_broken", node=step.node, error=error)
+            execution.ports.pause(execution.limits.look_again_seconds)
         else:
             return attempt
     raise AssertionError("internal error: the snapshot upload was never attempted")
 
 
-def _pieces(database: Path, work: Work) -> Iterator[bytes]:
-    """Yield the prepared database, then the SHA-256 of it: the trailer that a restore asks for."""
+def _pieces(database: Path, execution: Work) -> Iterator[bytes]:
+    """Yield the database in chunks, followed by the SHA-256 trailer that a restore requires."""
     sha256 = hashlib.sha256()
     with database.open("rb") as file:
-        while piece := file.read(_PIECE_BYTES):
-            work.context.raise_if_cancelled()
-            sha256.update(piece)
-            work.context.progress.advance(len(piece))
-            yield piece
+        while chunk := file.read(_PIECE_BYTES):
+            execution.context.raise_if_cancelled()
+            sha256.update(chunk)
+            execution.context.progress.advance(len(chunk))
+            yield chunk
     yield sha256.digest()
 
 
 def _call(step: steps.TalosBootstrap, work: Work) -> bool:
-    """Call Bootstrap; return whether it was taken. Where that cannot be told, the node is looked at again."""
+    """Call the Talos Bootstrap API. Return True if it succeeded, or False if the node's state must be rechecked."""
 
-    def begin() -> None:
+    def send() -> None:
         with work.talos(step.node) as node:
             node.bootstrap(recover=True, deadline=work.limits.change_deadline)
 
     try:
-        _while_not_ready(begin, work)
+        _while_not_ready(send, work)
     except EtcdError as error:
         if isinstance(error, _UNANSWERED):
             work.warn("recovery.bootstrap_unanswered", node=step.node, error=error)
@@ -520,22 +542,22 @@ def _call(step: steps.TalosBootstrap, work: Work) -> bool:
     return True
 
 
-def _while_not_ready(act: Callable[[], None], work: Work) -> None:
-    """Act, and again while the node says that it is not ready yet. Raises what it says in the end."""
-    clock = work.context.clock
-    ends_at = clock.monotonic() + _REFUSED_SECONDS
+def _while_not_ready(action: Callable[[], None], execution: Work) -> None:
+    """Call `action`, retrying for a limited time while Talos reports that the node is not ready."""
+    clock = execution.context.clock
+    expires_at = clock.monotonic() + _REFUSED_SECONDS
     while True:
         try:
-            return act()
+            return action()
         except EtcdError as error:
-            if error.context.get("reason") != "not-ready" or clock.monotonic() >= ends_at:
+            if error.context.get("reason") != "not-ready" or clock.monotonic() >= expires_at:
                 raise
-        work.ports.pause(work.limits.look_again_seconds)
+        execution.ports.pause(execution.limits.look_again_seconds)
 
 
-def _check_restored(step: steps.TalosBootstrap, work: Work, *, boot: str) -> None:
-    """Return when etcd is healthy, or when the node rebooted and has to be bootstrapped again."""
-    talos = look_at_node(work, step.node)
+def _check_restored(step: steps.TalosBootstrap, execution: Work, *, boot: str) -> None:
+    """Raise NotYet unless etcd is healthy or a reboot canceled the restore. Raises NodeFault if the restore failed."""
+    talos = look_at_node(execution, step.node)
     if has_failed(talos):
         raise NodeFault(
             f"Talos failed to restore etcd: {talos.etcd.text}",
@@ -545,18 +567,20 @@ def _check_restored(step: steps.TalosBootstrap, work: Work, *, boot: str) -> Non
             "the restore. The reset wipes the partition that contains the partially restored data.",
             context={"service_state": talos.etcd.state, "service_text": talos.etcd.text},
         )
-    has_forgotten = talos.has_data is False and boot_id(work, step.node) not in ("", boot)
-    is_served = is_serving(work, step.node, talos)
-    if not is_served and not (has_forgotten and _state(talos, work) is _State.EMPTY):
+    rebooted_empty = talos.has_data is False and boot_id(execution, step.node) not in ("", boot)
+    is_healthy = is_serving(execution, step.node, talos)
+    if not is_healthy and not (rebooted_empty and _state(talos, execution) is _State.EMPTY):
         raise NotYet(f"{step.node}: {service_text(talos)}")
 
 
-def _served(step: steps.TalosBootstrap, work: Work) -> Facts:
-    """Return what serves there. Raises VerificationFailed where it is not the member that the plan computed."""
-    with work.talos(step.node) as node:
-        status = node.etcd_status(deadline=work.limits.call_deadline)
+def _served(step: steps.TalosBootstrap, execution: Work) -> Facts:
+    """Return the running member's details. Raises VerificationFailed if its ID does not match the plan."""
+    with execution.talos(step.node) as node:
+        status = node.etcd_status(deadline=execution.limits.call_deadline)
     member_id = id_text(status.member_id)
-    expected = {each.id for each in work.plan.expected.members} if work.plan.expected is not None else set()
+    expected = (
+        {member.id for member in execution.plan.expected.members} if execution.plan.expected is not None else set()
+    )
     if expected and member_id not in expected:
         raise VerificationFailed(
             f"the node is running member {member_id}, but the plan expects {', '.join(sorted(expected))}",

@@ -1,8 +1,9 @@
-"""Steps on the volumes of a StatefulSet: one of before is given back to its claim, looked at, or marked as given up.
+"""Recovery steps that reattach, validate or abandon the PersistentVolumes of a StatefulSet.
 
-- A volume that loses its claim is marked before that, so that no later plan takes it for the one that has the data.
-- An abort gives each claim the volume that it had. The one of before is Released again, and marked only where it has
-  shown to be unfit.
+- A volume is marked as abandoned before it is unbound from its PVC, so that a later plan does not mistake it for the
+  volume that has the data.
+- An abort rebinds each PVC to its previous volume. The reattached volume returns to the Released state, and is marked
+  as abandoned only if it turned out to be unusable.
 """
 
 from __future__ import annotations
@@ -24,127 +25,141 @@ from etcd_dr.workflows.recovery.work import NotYet, Work
 _UNMARKED = {GIVEN_UP: "", RELEASED_AT: ""}
 
 
-def _opened(work: Work) -> AbstractContextManager[Volumes]:
-    if work.ports.volumes is None:
+def _opened(execution: Work) -> AbstractContextManager[Volumes]:
+    if execution.ports.volumes is None:
         raise UsageError(
             "the plan is for etcd in pods, but the configuration does not specify a StatefulSet",
-            subject=f"recovery {work.recovery_id}",
+            subject=f"recovery {execution.recovery_id}",
             next_step="Resume with the configuration that was used to create the plan, or specify --statefulset "
             "NAMESPACE/NAME.",
         )
-    return closing(work.ports.volumes())
+    return closing(execution.ports.volumes())
 
 
-def reserve_volume(step: steps.ReserveVolume, work: Work) -> Facts:
-    with _opened(work) as volumes:
+def reserve_volume(step: steps.ReserveVolume, execution: Work) -> Facts:
+    with _opened(execution) as volumes:
         volumes.reserve(step.volume, step.claim)
         volumes.annotate(step.volume, _UNMARKED)
     return {}
 
 
-def bind_volume(step: steps.BindVolume, work: Work) -> Facts:
-    work.node(step.node).stop_etcd(recovery_id=work.recovery_id, deadline=work.limits.node_deadline)
-    with _opened(work) as volumes:
-        if (present := volumes.bound_to(step.claim)) not in ("", step.volume):
+def bind_volume(step: steps.BindVolume, execution: Work) -> Facts:
+    execution.node(step.node).stop_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
+    with _opened(execution) as volumes:
+        if (current_volume := volumes.bound_to(step.claim)) not in ("", step.volume):
             volumes.annotate(
-                present, {GIVEN_UP: f"recovery {work.recovery_id} replaced this volume with {step.volume}"}
+                current_volume, {GIVEN_UP: f"recovery {execution.recovery_id} replaced this volume with {step.volume}"}
             )
-        _until_done(lambda: volumes.bind(step.volume, step.claim), work)
+        _until_done(lambda: volumes.bind(step.volume, step.claim), execution)
         volumes.annotate(step.volume, _UNMARKED)
     return {"kept": step.instead_of}
 
 
-def unbind_volume(step: steps.BindVolume, work: Work) -> Facts:
-    work.node(step.node).stop_etcd(recovery_id=work.recovery_id, deadline=work.limits.node_deadline)
-    with _opened(work) as volumes:
-        verdict = _verdict(step, work)
-        volumes.annotate(step.volume, step.notes | ({GIVEN_UP: verdict} if verdict else {}))
+def unbind_volume(step: steps.BindVolume, execution: Work) -> Facts:
+    execution.node(step.node).stop_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
+    with _opened(execution) as volumes:
+        reason = _verdict(step, execution)
+        volumes.annotate(step.volume, step.notes | ({GIVEN_UP: reason} if reason else {}))
         if step.instead_of:
-            with suppress(NodeFault):  # it was removed meanwhile: the set makes a new claim
-                _until_done(lambda: volumes.bind(step.instead_of, step.claim), work)
+            with suppress(NodeFault):  # If the volume was deleted, the StatefulSet creates a new PVC.
+                _until_done(lambda: volumes.bind(step.instead_of, step.claim), execution)
                 volumes.annotate(step.instead_of, _UNMARKED)
-        _until_done(lambda: volumes.release(step.volume, step.claim), work)
+        _until_done(lambda: volumes.release(step.volume, step.claim), execution)
     return {}
 
 
-def _verdict(step: steps.BindVolume, work: Work) -> str:
-    """Return why a volume is not to be recommended again after an abort; empty: nothing speaks against it.
+def _verdict(step: steps.BindVolume, execution: Work) -> str:
+    """Return why the volume should not be recommended again after an abort, or "" if it is still usable.
 
-    That a member has acknowledged more than its volume has, only the leader knows, and etcd ends when it is told
-    ("tocommit is out of range"). While the others serve, a replacement loses nothing, whatever the reason was.
+    Only the leader can detect that a volume lacks entries that its member acknowledged. The member then exits with
+    "tocommit is out of range". While the other members are serving, any failed cluster check disqualifies the volume,
+    because replacing the member loses no data.
     """
-    check = next(each for each in work.plan.steps if isinstance(each, steps.CheckVolumes))
-    last = {entry.step: entry for entry in work.recorder.entries if entry.kind in (EntryKind.DONE, EntryKind.FAILED)}
-    failed = {work.plan.step(name).kind: entry for name, entry in last.items() if entry.kind is EntryKind.FAILED}
+    check = next(planned for planned in execution.plan.steps if isinstance(planned, steps.CheckVolumes))
+    latest_entries = {
+        entry.step: entry for entry in execution.recorder.entries if entry.kind in (EntryKind.DONE, EntryKind.FAILED)
+    }
+    failed = {
+        execution.plan.step(name).kind: entry
+        for name, entry in latest_entries.items()
+        if entry.kind is EntryKind.FAILED
+    }
     if check.kind in failed and f"{_label(check, step.node)}: " in failed[check.kind].detail:
-        return f"the data on this volume failed validation during recovery {work.recovery_id}"
+        return f"the data on this volume failed validation during recovery {execution.recovery_id}"
     if check.serving_revision is not None and failed.keys() & {"await-cluster", "verify-cluster"}:
-        return f"etcd failed its checks after this volume was reattached in recovery {work.recovery_id}"
+        return f"etcd failed its checks after this volume was reattached in recovery {execution.recovery_id}"
     return ""
 
 
-def _until_done(act: Callable[[], str], work: Work) -> None:
-    def go_on() -> None:
+def _until_done(action: Callable[[], str], execution: Work) -> None:
+    def attempt() -> None:
         try:
-            awaited = act()
-        except ResourceConflict as error:  # with the set's controller, or with that of volumes
+            pending_condition = action()
+        except ResourceConflict as error:  # The StatefulSet or PersistentVolume controller made a concurrent update.
             raise NotYet(error.message) from error
-        if awaited:
-            raise NotYet(awaited)
+        if pending_condition:
+            raise NotYet(pending_condition)
 
-    work.retry(go_on, seconds=work.limits.node_deadline)
+    execution.retry(attempt, seconds=execution.limits.node_deadline)
 
 
 def _label(step: steps.CheckVolumes, node: str) -> str:
-    """Return the label of a node's volumes. Do not change its format: an abort looks for it in stored journals."""
+    """Return the label of a node's volumes.
+
+    Do not change its format, because an abort searches stored journals for it.
+    """
     return f"{' and '.join(step.volumes[node])} of {node}"
 
 
-def check_volumes(step: steps.CheckVolumes, work: Work) -> Facts:
-    """Return what the volumes hold. Raises VerificationFailed where etcd must not start on one of them."""
+def check_volumes(step: steps.CheckVolumes, execution: Work) -> Facts:
+    """Return the cluster ID and highest revision on the volumes. Raises VerificationFailed if any is unusable."""
 
-    def look(name: str) -> DataState:
-        state = work.node(name).look(deadline=work.limits.node_deadline)
+    def inspect(name: str) -> DataState:
+        state = execution.node(name).look(deadline=execution.limits.node_deadline)
         if state.data is None:
             raise NodeFault(f"cannot inspect the member's data: {state.problem}", subject=name)
-        if state.data.is_whole and state.data.peek is None and not state.data.damage:  # which is no verdict on it
+        # A failure to read the database does not show that the volume is unusable.
+        if state.data.is_whole and state.data.peek is None and not state.data.damage:
             raise NodeFault("cannot read the member's database", subject=name)
         return state.data
 
-    with ThreadPoolExecutor(work.limits.parallel_steps, thread_name_prefix="volume") as pool:
-        found = dict(zip(step.volumes, pool.map(look, step.volumes), strict=True))
-    if unfit := why_unfit(step, found):
+    with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="volume") as pool:
+        data_by_node = dict(zip(step.volumes, pool.map(inspect, step.volumes), strict=True))
+    if problems := why_unfit(step, data_by_node):
         raise VerificationFailed(
-            "; ".join(f"{_label(step, node)}: {why}" for node, why in unfit.items()),
-            subject=work.plan.cluster,
+            "; ".join(f"{_label(step, node)}: {problem}" for node, problem in problems.items()),
+            subject=execution.plan.cluster,
             next_step=hint(
                 "etcd was not started with this volume. Abort the recovery, then create a new plan. The new plan "
                 "will not use this volume:",
-                ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
+                ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
                 ShellCommand("etcd-dr recover plan"),
             ),
         )
     return {
-        "cluster_id": id_text(next(iter(found.values())).cluster_id or 0),
-        "revision": max(data.peek.revision for data in found.values() if data.peek is not None),
+        "cluster_id": id_text(next(iter(data_by_node.values())).cluster_id or 0),
+        "revision": max(data.peek.revision for data in data_by_node.values() if data.peek is not None),
     }
 
 
-def give_up_volumes(step: steps.GiveUpVolumes, work: Work) -> Facts:
-    return _mark(step, f"recovery {work.recovery_id} continued without this volume", work)
+def give_up_volumes(step: steps.GiveUpVolumes, execution: Work) -> Facts:
+    return _mark(step, f"recovery {execution.recovery_id} continued without this volume", execution)
 
 
-def keep_volumes(step: steps.GiveUpVolumes, work: Work) -> Facts:
-    return _mark(step, "", work)
+def keep_volumes(step: steps.GiveUpVolumes, execution: Work) -> Facts:
+    return _mark(step, "", execution)
 
 
-def _mark(step: steps.GiveUpVolumes, text: str, work: Work) -> Facts:
-    """A cluster that is recovered stays so without the right to patch volumes."""
+def _mark(step: steps.GiveUpVolumes, reason: str, execution: Work) -> Facts:
+    """Set or clear the annotation that marks the volumes as abandoned.
+
+    Errors are only logged, so that a missing permission to patch volumes does not fail the recovery.
+    """
     try:
-        with _opened(work) as volumes:
+        with _opened(execution) as volumes:
             for name in step.volumes:
-                volumes.annotate(name, {GIVEN_UP: text})
+                volumes.annotate(name, {GIVEN_UP: reason})
     except KubernetesError as error:
-        work.warn("recovery.volumes_not_marked", node="", error=error)
+        execution.warn("recovery.volumes_not_marked", node="", error=error)
         return {"skipped": error.message}
     return {}

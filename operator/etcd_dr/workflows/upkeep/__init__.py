@@ -1,1 +1,1 @@
-"""Upkeep of a cluster that runs. `record` loads little, because snapshots and recoveries look at it, too."""
+"""Maintenance of a running cluster. Keep the imports of `record` light, because snapshots and recoveries use it."""

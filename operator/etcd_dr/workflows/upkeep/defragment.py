@@ -1,12 +1,13 @@
-"""Defragment the member that is next, where nothing forbids it (domain/upkeep/plan.py).
+"""Defragment etcd members one at a time, following the rules in `domain/upkeep/plan.py`.
 
-1. Look at the members and at the store, and then at the disk and the liveness probe of the member that is next.
-2. Find an endpoint that leads to that member, and wait until a compaction has ended there.
-3. Write into the store that it is under way, and look at members and store once more. A recovery or a scheduled snapshot
-   writes its lock or claim first and reads our record then, so of two that begin at once at least one sees the other.
-4. Defragment, and write what came of it. Where the call timed out, the member may still be at it, and others go on waiting.
+1. Check the members and the store, then the disk space and liveness probe of the next member.
+2. Find an endpoint for that member, and wait for any compaction to finish.
+3. Record the defragmentation in the store, then check the members and the store again. Recoveries and scheduled
+   snapshots also write their lock or claim before they read this record, so at least one side detects a race.
+4. Defragment the member and record the result. After a timeout, the record stays in progress, because the member may
+   still be defragmenting.
 
-Snapshots and counts of the same process are kept away by the caller (operator/upkeep.py).
+The caller must prevent concurrent snapshots and key counts in the same process (see `operator/upkeep.py`).
 """
 
 from __future__ import annotations
@@ -48,14 +49,14 @@ from etcd_dr.workflows.snapshots.slots import open_claim
 from etcd_dr.workflows.upkeep.record import read_upkeep, write_upkeep
 
 _LIMITS = RecoveryLimits()
-_UPLOAD_LIVES = timedelta(minutes=15)  # an older one is taken for what an interrupted run left
+_UPLOAD_LIVES = timedelta(minutes=15)  # Older uploads are assumed to be abandoned.
 _REST_SECONDS = 3.0
 _MOST_RESTS = 40
 _ENDPOINT_REASONS = ("wrong-member", "proxy")
 
 
 class Defragments(Protocol):
-    """A connection to one member: by etcd's own API, or through its Talos node."""
+    """A connection that can defragment one member, through the etcd API or the Talos API."""
 
     def defragment(self, *, deadline: float) -> None: ...
 
@@ -64,8 +65,11 @@ class Defragments(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpkeepPorts:
-    """`look` makes a new round of all members. `administer` takes an endpoint and a member ID, and returns a connection
-    that reaches only that member. `archive` None: there is no store, so nothing is known of other processes, and nothing is recorded."""
+    """The dependencies of `Defragmenter`.
+
+    `check_cluster` queries all members. `open_admin` takes an endpoint and a member ID, and returns a connection pinned
+    to that member. If `archive` is None, results are not recorded and other processes cannot be detected.
+    """
 
     context: Context
     pause: Pause
@@ -78,7 +82,7 @@ class UpkeepPorts:
 
 @dataclass(slots=True)
 class Defragmenter:
-    """One run over the members, in which each is defragmented once at most. Methods raise StoreError and Cancelled."""
+    """Defragments each member of a cluster at most once. Methods can raise StoreError or Cancelled."""
 
     ports: UpkeepPorts
     by: str
@@ -88,23 +92,26 @@ class Defragmenter:
     """The NOSPACE alarm, as of the latest check of the members."""
 
     def plan(self) -> UpkeepPlan:
-        """Return what would be done now. Nothing is changed."""
+        """Return the current defragmentation plan without changing anything."""
         return self._check_node(*self._look())
 
-    def _check_node(self, seen: ClusterRound, plan: UpkeepPlan) -> UpkeepPlan:
-        """Return the plan with any obstacle on the node of the next member."""
+    def _check_node(self, cluster: ClusterRound, plan: UpkeepPlan) -> UpkeepPlan:
+        """Add an obstacle to the plan if the next member lacks disk space or its liveness probe would fail too soon."""
         if plan.obstacle is not None or not plan.due:
             return plan
         member = plan.due[0]
-        limits = self.ports.node_limits(seen, member)
+        limits = self.ports.node_limits(cluster, member)
         obstacle = lack_of_room(member, free_bytes=limits.free_bytes) or short_liveness_probe(
             member, liveness_seconds=limits.liveness_seconds
         )
         return replace(plan, obstacle=obstacle, free_bytes=limits.free_bytes)
 
     def defragment_all(self, on_done: Callable[[Defragmentation], object]) -> Obstacle | None:
-        """Defragment one after the other, and return what ended that early. What may pass is waited for, two minutes or so."""
-        rests = 0
+        """Defragment all due members in turn. Return the obstacle that stopped the run, or None on success.
+
+        Temporary obstacles are retried for about two minutes.
+        """
+        retries = 0
         while True:
             outcome = self.defragment_next()
             if isinstance(outcome, Defragmentation):
@@ -118,26 +125,26 @@ class Defragmenter:
                             ShellCommand("etcd-dr health"),
                         ),
                     )
-                rests = 0
-            elif outcome is None or not outcome.reason.passes or rests == _MOST_RESTS:
+                retries = 0
+            elif outcome is None or not outcome.reason.passes or retries == _MOST_RESTS:
                 return outcome
-            rests += 1
-            self.ports.pause(_REST_SECONDS)  # the member catches up, and a snapshot that has waited begins
+            retries += 1
+            self.ports.pause(_REST_SECONDS)  # Let the member catch up, and let any waiting snapshot start.
 
     def defragment_next(self) -> Defragmentation | Obstacle | None:
-        """Defragment one member, and return what came of it, or why not; None: none is due."""
-        seen, plan = self._look()  # 1
-        plan = self._check_node(seen, plan)
+        """Defragment the next member. Return the result, an obstacle that prevented it, or None if no member is due."""
+        cluster, plan = self._look()  # Step 1
+        plan = self._check_node(cluster, plan)
         if plan.obstacle is not None or not plan.due:
             return plan.obstacle
         member = plan.due[0]
         try:
-            endpoint = self._find_endpoint(seen, member)  # 2
+            endpoint = self._find_endpoint(cluster, member)  # Step 2
             with connect_to_member(self.ports.connector, endpoint, member.member_id) as connection:
                 await_compaction(connection.status, self.ports.pause, _LIMITS)
         except EtcdError as error:
             return _unreachable(member, error)
-        begun = Defragmentation(
+        attempt = Defragmentation(
             member=member.member,
             member_id=id_text(member.member_id),
             by=self.by,
@@ -147,30 +154,30 @@ class Defragmenter:
             in_use_bytes=member.db_in_use_bytes,
         )
         record = self._record()
-        if (other := record.running(begun.begun_at)) is not None:
+        if (other := record.running(attempt.begun_at)) is not None:
             return self._of_another(other)
-        self._write(record.replace(under_way=begun))  # 3
+        self._write(record.replace(under_way=attempt))  # Step 3
         try:
-            seen, plan = self._look(own=begun)
+            cluster, plan = self._look(own=attempt)
             self.ports.context.raise_if_cancelled()
             if plan.obstacle is not None or not plan.due or plan.due[0].member_id != member.member_id:
-                self._withdraw(begun)
+                self._withdraw(attempt)
                 return plan.obstacle or Obstacle(
                     Reason.QUORUM, "the cluster state changed before defragmentation could start", "Try again."
                 )
         except BaseException:
-            self._withdraw(begun)
+            self._withdraw(attempt)
             raise
-        listed = {id_text(row.member.id) for row in seen.view.listed}
-        return self._defragment(replace(plan.due[0], endpoint=endpoint), begun, listed=listed)  # 4
+        member_ids = {id_text(row.member.id) for row in cluster.view.listed}
+        return self._defragment(replace(plan.due[0], endpoint=endpoint), attempt, listed=member_ids)  # Step 4
 
-    def _find_endpoint(self, seen: ClusterRound, member: PlannedMember) -> str:
-        """Return the planned endpoint, or the member's advertised URL if that endpoint now leads to other members."""
+    def _find_endpoint(self, cluster: ClusterRound, member: PlannedMember) -> str:
+        """Return the planned endpoint, or the member's advertised URL if the endpoint now routes to other members."""
         try:
             with connect_to_member(self.ports.connector, member.endpoint, member.member_id) as connection:
                 connection.status(deadline=_LIMITS.call_deadline)
         except EtcdError as error:
-            row = next(row for row in seen.view.listed if row.member.id == member.member_id)
+            row = next(row for row in cluster.view.listed if row.member.id == member.member_id)
             advertised_url = reachable_url(row.member, [member.endpoint])
             if error.context.get("reason") not in _ENDPOINT_REASONS or advertised_url is None:
                 raise
@@ -178,43 +185,47 @@ class Defragmenter:
         return member.endpoint
 
     def _defragment(
-        self, member: PlannedMember, begun: Defragmentation, *, listed: Collection[str]
+        self, member: PlannedMember, attempt: Defragmentation, *, listed: Collection[str]
     ) -> Defragmentation | Obstacle:
         clock = self.ports.context.clock
-        may_go_on = False
-        since = clock.monotonic()
-        done = begun.replace(before_bytes=member.db_size_bytes, in_use_bytes=member.db_in_use_bytes)
+        may_still_run = False
+        started_at = clock.monotonic()
+        result = attempt.replace(before_bytes=member.db_size_bytes, in_use_bytes=member.db_in_use_bytes)
         try:
             with closing(self.ports.administer(member.endpoint, member.member_id)) as admin:
-                admin.defragment(deadline=begun.seconds)
-            done = done.replace(seconds=round(clock.monotonic() - since, 3))
+                admin.defragment(deadline=attempt.seconds)
+            result = result.replace(seconds=round(clock.monotonic() - started_at, 3))
             with connect_to_member(self.ports.connector, member.endpoint, member.member_id) as connection:
-                done = done.replace(after_bytes=connection.status(deadline=_LIMITS.change_deadline).db_size_bytes)
+                result = result.replace(after_bytes=connection.status(deadline=_LIMITS.change_deadline).db_size_bytes)
         except EtcdError as error:
             if error.context.get("call") == "Defragment" and error.context.get("reason") in _ENDPOINT_REASONS:
-                self._withdraw(begun)  # the request was not sent
+                self._withdraw(attempt)  # The request was not sent.
                 return _unreachable(member, error)
-            done = done.replace(seconds=round(clock.monotonic() - since, 3), failure=error.message)
-            may_go_on = isinstance(error, MemberTimeout)
-        self.done.append(done)
+            result = result.replace(seconds=round(clock.monotonic() - started_at, 3), failure=error.message)
+            may_still_run = isinstance(error, MemberTimeout)
+        self.done.append(result)
         record = self._record()
-        others = [each for each in record.defragmented if each.member_id in listed and each.member_id != done.member_id]
-        still = begun.replace(begun_at=clock.now()) if may_go_on else None
-        self._write(record.replace(under_way=still, defragmented=(*others, done)))
-        return done
+        others = [
+            previous
+            for previous in record.defragmented
+            if previous.member_id in listed and previous.member_id != result.member_id
+        ]
+        in_progress = attempt.replace(begun_at=clock.now()) if may_still_run else None
+        self._write(record.replace(under_way=in_progress, defragmented=(*others, result)))
+        return result
 
     def _look(self, own: Defragmentation | None = None) -> tuple[ClusterRound, UpkeepPlan]:
-        """The store is asked last: what it says is the newer."""
-        seen = self.ports.look()
+        """Check the cluster and create a plan. The store is read last, to detect the most recent conflicts."""
+        cluster = self.ports.look()
         record = self._record()
-        finished = [int(each.member_id, 16) for each in self.done]
-        plan = plan_upkeep(seen, record, when_needed=self.when_needed, finished=finished)
+        finished = [int(previous.member_id, 16) for previous in self.done]
+        plan = plan_upkeep(cluster, record, when_needed=self.when_needed, finished=finished)
         self.alarm = plan.alarm
         if plan.members and not plan.due:
-            return seen, plan
-        return seen, replace(plan, obstacle=next(self._work_of_others(record, own), plan.obstacle))
+            return cluster, plan
+        return cluster, replace(plan, obstacle=next(self._work_of_others(record, own), plan.obstacle))
 
-    def _work_of_others(self, record: UpkeepRecord, own: Defragmentation | None) -> Iterator[Obstacle]:
+    def _work_of_others(self, record: UpkeepRecord, current_attempt: Defragmentation | None) -> Iterator[Obstacle]:
         archive = self.ports.archive
         now = self.ports.context.clock.now()
         if archive is None:
@@ -226,11 +237,11 @@ class Defragmenter:
                 summary,
                 hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             )
-        if (other := record.running(now)) not in (None, own):
+        if (other := record.running(now)) not in (None, current_attempt):
             yield self._of_another(other)
         if (claim := open_claim(archive)) is not None:
             yield snapshot_under_way(f"{claim.holder} is taking a snapshot")
-        with suppress(StoreDenied):  # it takes a right of its own
+        with suppress(StoreDenied):  # Listing uploads requires a separate permission.
             for upload in archive.store.unfinished_uploads(archive.layout.snapshots):
                 if abs(now - upload.begun_at) < _UPLOAD_LIVES:
                     yield snapshot_under_way(
@@ -249,9 +260,9 @@ class Defragmenter:
             ),
         )
 
-    def _withdraw(self, begun: Defragmentation) -> None:
-        with suppress(StoreError):  # it runs out by itself
-            if (record := self._record()).under_way == begun:
+    def _withdraw(self, attempt: Defragmentation) -> None:
+        with suppress(StoreError):  # The record expires if it cannot be cleared.
+            if (record := self._record()).under_way == attempt:
                 self._write(record.replace(under_way=None))
 
     def _record(self) -> UpkeepRecord:

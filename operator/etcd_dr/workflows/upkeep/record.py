@@ -1,4 +1,4 @@
-"""Read and write `upkeep.json`, and wait for the defragmentation that it tells of."""
+"""Read and write the maintenance record (`upkeep.json`), and wait for a running defragmentation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _LOOK_AGAIN_SECONDS = 1.0
 
 
 def read_upkeep(archive: Archive) -> UpkeepRecord:
-    """Return the record; an empty one where there is none, or it does not parse. Raises StoreError, ManifestVersionUnknown."""
+    """Return the maintenance record, or an empty record if it is missing or invalid.
+
+    Raises StoreError or ManifestVersionUnknown.
+    """
     store = archive.store
     key = archive.layout.upkeep
     try:
@@ -27,21 +30,21 @@ def read_upkeep(archive: Archive) -> UpkeepRecord:
 
 
 def look_at_upkeep(archive: Archive) -> UpkeepRecord:
-    """Return the record for work that goes on without it: an empty one where it cannot be read."""
+    """Return the maintenance record, or an empty record if it cannot be read."""
     with suppress(StoreError, ManifestVersionUnknown):
         return read_upkeep(archive)
     return UpkeepRecord()
 
 
 def write_upkeep(archive: Archive, record: UpkeepRecord) -> None:
-    """Raises StoreError."""
+    """Overwrite the maintenance record. Raises StoreError."""
     archive.store.put(archive.layout.upkeep, canonical_json(record), if_absent=False)
 
 
 def await_defragmentation(archive: Archive, pause: Pause) -> bool:
-    """Return when the member that is being defragmented is done, or its time is over, and whether there was one.
+    """Wait for a running defragmentation to finish or expire, and return whether one was running.
 
-    One member is waited for, never the next: no snapshot or recovery is lost to upkeep. Raises Cancelled.
+    This waits only for the current member, so that maintenance cannot starve snapshots or recoveries. Raises Cancelled.
     """
     clock = archive.context.clock
     running = look_at_upkeep(archive).running(clock.now())
