@@ -27,8 +27,8 @@ from etcd_dr.domain.recovery.histories import histories, history_text
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import still_out
 from etcd_dr.errors import NothingPossible, UsageError
+from etcd_dr.workflows.recovery.executor import PROCEDURES
 from etcd_dr.workflows.recovery.plan import propose_recovery
-from etcd_dr.workflows.recovery.run import PROCEDURES
 from rows import bend
 from scenarios.assessment_world import AssessmentWorld
 

@@ -37,9 +37,10 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.recovery.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.member_steps import PASSES, member_at
 from etcd_dr.workflows.recovery.node_steps import has_ended, look_if_ended
-from etcd_dr.workflows.recovery.source_data import old_passwords, predicted_hash, save_snapshot
+from etcd_dr.workflows.recovery.source_data import old_passwords, save_snapshot
 from etcd_dr.workflows.recovery.talos_steps import look_at_node
 from etcd_dr.workflows.recovery.work import Answer, NotYet, Work
 from etcd_dr.workflows.snapshots.claim import claim_prefix
@@ -303,7 +304,7 @@ def _wrong(endpoint: str, message: str) -> VerificationFailed:
 
 
 def check_unity(statuses: Mapping[str, MemberStatus]) -> None:
-    """Raise NotYet unless the members are distinct voters of one cluster and agree on a leader."""
+    """Raise `NotYet` unless the members are distinct voters of one cluster and agree on a leader."""
     leaders = {status.leader_id for status in statuses.values()}
     learners = [address for address, status in statuses.items() if status.is_learner]
     if len({status.cluster_id for status in statuses.values()}) != 1:
@@ -319,7 +320,7 @@ def check_unity(statuses: Mapping[str, MemberStatus]) -> None:
 def _check_list(
     step: steps.MembersWait, members: Sequence[Member], awaited: Sequence[Member], serving: Mapping[str, MemberStatus]
 ) -> None:
-    """Raise NotYet if the serving members do not match the member list.
+    """Raise `NotYet` if the serving members do not match the member list.
 
     On Talos, the step may cover only the joining node, so the other listed members are not required to respond.
     """
@@ -422,7 +423,7 @@ def _compare_live(step: steps.VerifyCluster, execution: Work, endpoints: Sequenc
 
 
 def _identify_members(step: steps.VerifyCluster, endpoints: Sequence[str], execution: Work) -> dict[str, int]:
-    """Return the member ID for each endpoint. Raises NotYet if a load balancer led two endpoints to one member."""
+    """Return the member ID for each endpoint. Raises `NotYet` if a load balancer led two endpoints to one member."""
 
     def read_member_id(endpoint: str) -> int:
         with execution.member(endpoint) as member:

@@ -54,7 +54,7 @@ class _Asked:
     dropped_seconds: float
 
     def until(self, look: Callable[[ApiServer], Answer]) -> Answer:
-        """Retry `check` while it raises NotYet or KubernetesError, and return its result.
+        """Retry `check` while it raises `NotYet` or KubernetesError, and return its result.
 
         Raises NodeFault, with the tail of the server's log, on a timeout or certificate error. Raises
         `_ApiServerInaccessible` if the server drops packets or rejects the credentials.
@@ -190,7 +190,7 @@ def await_api_server(step: steps.AwaitApiServer, execution: Work) -> Facts:
 
 
 def _when_ready(server: ApiServer, *, work: Work) -> list[str]:
-    """Release stale leader election leases. Raises NotYet if the API server is not ready."""
+    """Release stale leader election leases. Raises `NotYet` if the API server is not ready."""
     failed = server.unready(deadline=work.limits.call_deadline)
     if failed:
         raise NotYet(f"{API_SERVER} is not ready: {', '.join(failed[:5])}")

@@ -119,7 +119,7 @@ class _ByNode:
         return self.node.etcd_status(deadline=deadline)
 
     def serving(self) -> MemberStatus:
-        """Return the member's status. Raises NotYet if it is not serving, and NodeFault if it failed to join."""
+        """Return the member's status. Raises `NotYet` if it is not serving, and NodeFault if it failed to join."""
         talos = look_at_node(self.work, self.place)
         if has_failed(talos):
             raise NodeFault(
@@ -246,8 +246,8 @@ def add_learner(step: steps.AddLearner, execution: Work) -> Facts:
             existing = _listed(client, step.peer_urls)
             if existing is not None and not existing.is_learner:
                 raise RecoveryError(
-                    f"cannot add the learner because voting member {existing.label} ({id_text(existing.id)}) already uses "
-                    "its peer URLs",
+                    f"cannot add the learner because voting member {existing.label} ({id_text(existing.id)}) "
+                    "already uses its peer URLs",
                     subject=execution.plan.cluster,
                     next_step=hint(
                         "The old member must be removed first, because a voting member cannot safely rejoin without "
@@ -332,7 +332,7 @@ class _JoiningProcess:
         self._next_start = work.context.clock.monotonic() + _START_AGAIN_EVERY
 
     def demand_running(self) -> None:
-        """Raise NotYet if etcd has exited, and restart it if the restart interval has passed.
+        """Raise `NotYet` if etcd has exited, and restart it if the restart interval has passed.
 
         Raises NodeFault after too many restarts. If the node cannot be inspected, etcd is assumed to be running.
         """
@@ -520,8 +520,8 @@ def _check_room(step: steps.DisarmAlarms, execution: Work) -> None:
         quota = etcd_quota_bytes(spec.spec if spec is not None else None)
         if size_bytes >= quota * NEARLY_FULL:
             raise VerificationFailed(
-                f"the database still uses {size_bytes >> 20} MiB of its {quota >> 20} MiB quota, so the next write would "
-                "raise the alarm again",
+                f"the database still uses {size_bytes >> 20} MiB of its {quota >> 20} MiB quota, so the next write "
+                "would raise the alarm again",
                 subject=name,
                 next_step=hint(
                     "Either compact the database to remove old revisions, or increase the quota.",

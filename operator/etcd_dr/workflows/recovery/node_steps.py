@@ -22,7 +22,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode, Node
-from etcd_dr.workflows.recovery.source_data import built_directory, find_tool, place_from_store
+from etcd_dr.workflows.recovery.data_directories import built_directory, find_tool, place_from_store
 from etcd_dr.workflows.recovery.work import Work
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import check_can_store

@@ -461,8 +461,8 @@ class LogReader:
                     return later.given_up(since=since, until=until, notes=notes)
             if external_restore_at is not None:
                 notes.append(
-                    f"changes after {moment(external_restore_at)} are not listed because the cluster's revision went backward "
-                    "when another tool restored a snapshot"
+                    f"changes after {moment(external_restore_at)} are not listed because the cluster's revision "
+                    "went backward when another tool restored a snapshot"
                 )
             elif endpoints and self.feeds is not None:
                 now = self.archive.context.clock.now()

@@ -1,4 +1,4 @@
-"""Report the progress of recoveries from their journals.
+"""Report the progress of recoveries from their journals and the recovery lock.
 
 Reading the status never writes anything, not even to synchronize a journal with its mirror.
 """
@@ -87,6 +87,9 @@ def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool =
 
     The holder is identified by user and state directory. Another holder's lock can be taken only for the same recovery,
     and only with `take_over`. Raises RecoveryLocked otherwise, and StoreError if the store is unavailable.
+
+    The lock is held until the recovery finishes or is aborted. It never expires, because the recovery may be waiting
+    for a manual step.
     """
     is_atomic = archive.store.guarantees().put_if_absent
     current = read_lock(archive)

@@ -59,8 +59,9 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import TalosActor, TalosFleet, TalosNode
 from etcd_dr.workflows.nodes.examine import QUESTIONS
+from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.node_steps import check_this_machine
-from etcd_dr.workflows.recovery.source_data import built_directory, save_talos_file
+from etcd_dr.workflows.recovery.source_data import save_talos_file
 from etcd_dr.workflows.recovery.work import NotYet, Work
 
 PLATFORM = "talos"
@@ -349,7 +350,7 @@ def reset_and_wait(name: str, labels: tuple[str, ...], execution: Work, *, boot:
 
 
 def _next_boot(execution: Work, name: str, *, after: object) -> str:
-    """Return the node's boot ID. Raises NotYet if the node has not rebooted."""
+    """Return the node's boot ID. Raises `NotYet` if the node has not rebooted."""
     current_boot = boot_id(execution, name)
     if not current_boot or current_boot == after:
         raise NotYet(f"{name}: the node has not rebooted")
@@ -451,7 +452,7 @@ def _refuse_container(name: str, execution: Work) -> None:
 
 
 def _state(talos: TalosReport, execution: Work) -> _State:
-    """Return the node's restore state. Raises NotYet if it is booting or its data directory cannot be read."""
+    """Return the node's restore state. Raises `NotYet` if it is booting or its data directory cannot be read."""
     if talos.has_data is None or not talos.etcd.state:
         raise NotYet(f"{talos.address} is not responding")
     if talos.has_data is False:
@@ -556,7 +557,7 @@ def _while_not_ready(action: Callable[[], None], execution: Work) -> None:
 
 
 def _check_restored(step: steps.TalosBootstrap, execution: Work, *, boot: str) -> None:
-    """Raise NotYet unless etcd is healthy or a reboot canceled the restore. Raises NodeFault if the restore failed."""
+    """Raise `NotYet` unless etcd is healthy or a reboot canceled the restore. Raises NodeFault if it failed."""
     talos = look_at_node(execution, step.node)
     if has_failed(talos):
         raise NodeFault(

@@ -1,0 +1,245 @@
+"""Build and verify the data directories of a new cluster from the fetched source database.
+
+The database is restored once, and the other members reuse it (`RestoreOrder.database`). Each directory must have the
+planned IDs in its WAL and the HashKV predicted from the source. An existing directory is reused if it passes these
+checks, and is rebuilt otherwise.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from etcd_dr import boltdb
+from etcd_dr.boltdb.examination import bumped_hash_kv
+from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.database import DATABASE, HashKv
+from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, PlaceData, Preflight, TalosPreflight
+from etcd_dr.domain.write_ahead_log import HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
+from etcd_dr.errors import (
+    Cancelled,
+    EtcdDrError,
+    RecoveryError,
+    VerificationFailed,
+)
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.control_plane import FetchingNode
+from etcd_dr.ports.machine import RestoreOrder
+from etcd_dr.ports.object_store import Download
+from etcd_dr.workflows.recovery.source_data import _early_copies, _manifest, planned_bump, source_file
+from etcd_dr.workflows.recovery.work import Work
+
+
+def _bump_of(facts: Facts, planned: int) -> int:
+    """Return the revision bump from the journal, or `planned` if the journal predates that field."""
+    bump = facts.get("bump_revision")
+    return bump if isinstance(bump, int) else planned
+
+
+def find_tool(execution: Work) -> Facts:
+    """Return the version of etcdutl for the journal, or an empty result if the plan builds no data directories."""
+    bump = planned_bump(execution)
+    if bump is None:
+        return {}
+    return {
+        "tool_version": str(
+            execution.ports.tools.restorer.version_for(_server_version(execution), must_bump=bool(bump))
+        )
+    }
+
+
+def _server_version(execution: Work) -> EtcdVersion | None:
+    """Return the etcd minor version recorded in the plan, with a patch version of 0."""
+    for step in execution.plan.steps:
+        if isinstance(step, Preflight | TalosPreflight) and step.etcdutl_minor:
+            return EtcdVersion.parse(f"{step.etcdutl_minor}.0")
+    return None
+
+
+def predicted_hash(execution: Work) -> HashKv | None:
+    """Return the HashKV expected of the new cluster, or None if no data is restored or the source has no hash."""
+    bump = planned_bump(execution)
+    if bump is None:
+        return None
+    facts = execution.facts_of("fetch-snapshot", "fetch-survivor")
+    if facts is None:
+        raise RecoveryError(
+            "cannot build the data directories because the journal has no record of the source data (a snapshot or "
+            "a member's database)",
+            subject=execution.recovery_id,
+        )
+    source_hash = facts.get("hash")
+    compacted_hash = facts.get("hash_compacted")
+    bump = _bump_of(facts, bump)
+    if bump and isinstance(compacted_hash, int):
+        return bumped_hash_kv(compacted_hash, last_revision=_whole(facts, "last_record"), bump=bump)
+    if not bump and isinstance(source_hash, int):
+        return HashKv(source_hash, _whole(facts, "revision"), _whole(facts, "compact_revision"))
+    return None
+
+
+def built_directory(execution: Work, member: str) -> Path:
+    return execution.place.path("built", member)
+
+
+def is_built(step: BuildData, execution: Work) -> bool:
+    """Return whether the member's local data directory is non-empty, without verifying its contents."""
+    return bool(execution.place.names(built_directory(execution, step.member)))
+
+
+def build_data(step: BuildData, execution: Work) -> Facts:
+    directory = built_directory(execution, step.member)
+    if execution.place.names(directory):
+        for copy in _early_copies(execution):  # An unused copy would take disk space that the plan has not budgeted.
+            execution.place.discard(copy)
+        try:
+            return _proven(step, execution, directory)
+        except EtcdDrError:
+            execution.place.discard(directory)  # Left over from an interrupted run or an earlier source.
+    execution.once.restore(partial(_restore, step, execution))
+    return _proven(step, execution, directory)
+
+
+def _restore(step: BuildData, execution: Work, database: Path | None) -> Path:
+    """Build a member's data directory, and return the path of its database.
+
+    If `database` is given, it is another member's restored database, which is reused.
+    """
+    directory = built_directory(execution, step.member)
+    request = RestoreOrder(
+        source=source_file(execution),
+        data_dir=directory,
+        name=step.member,
+        peer_urls=step.peer_urls,
+        initial_cluster=step.initial_cluster,
+        token=step.token,
+        bump_revision=_bump_of(execution.facts_of("fetch-snapshot", "fetch-survivor") or {}, step.bump_revision),
+        skip_hash_check=True,  # The source was verified when it was fetched, and the result is verified separately.
+        database=database,
+        may_link=not platform_named(execution.plan.platform).takes_built_files,
+        early_copies=_early_copies(execution) if database else (),
+    )
+    cancellation = execution.context.cancellation
+    execution.ports.tools.restorer.restore(request, server=_server_version(execution), cancellation=cancellation)
+    return directory / DATABASE
+
+
+def _proven(step: BuildData, execution: Work, directory: Path) -> Facts:
+    member_id, cluster_id = _identity(step, execution, directory / "member" / "wal")
+    database = directory / DATABASE
+    if execution.place.size_bytes(database) is None:
+        raise _failed(step, "the data directory has no database")
+    facts = execution.once.facts(database, execution.place, lambda: _proven_database(step, execution, database))
+    return {"member_id": member_id, "cluster_id": cluster_id, **facts}
+
+
+def _proven_database(step: BuildData, execution: Work, database: Path) -> Facts:
+    """Check every page of a restored database, and compare its hash with the hash predicted from the source."""
+    examination = boltdb.examine(database, live_keys=False, with_hash_kv=True)
+    status = examination.status
+    if status is None or not examination.is_intact:
+        raise _failed(step, "the database is damaged")
+    predicted = predicted_hash(execution)
+    if predicted is not None and status.hash_kv is not None and status.hash_kv != predicted:
+        raise _failed(step, f"the database has hash (HashKV) {status.hash_kv}, but {predicted} was expected")
+    return {
+        "hash": status.hash_kv.hash if status.hash_kv else None,
+        "revision": status.current_revision,
+        "compact_revision": status.compact_revision,
+        "database_bytes": examination.file_size_bytes,
+    }
+
+
+def _identity(step: BuildData, execution: Work, wal_dir: Path) -> tuple[str, str]:
+    """Return the member ID and cluster ID in the WAL. Raises VerificationFailed if they differ from the plan."""
+    first_wal = next((name for name in execution.place.names(wal_dir) if is_first_wal(name)), None)
+    if first_wal is None:
+        raise _failed(step, "the data directory has no WAL file with a member ID")
+    try:
+        identity = read_wal_identity(execution.place.read_head(wal_dir / first_wal, limit_bytes=HEAD_BYTES))
+    except WalUnreadable as error:
+        raise _failed(step, f"cannot read the member ID from the WAL: {error}") from error
+
+    member_id = f"{identity.member_id:x}"
+    cluster_id = f"{identity.cluster_id:x}"
+    expected = execution.plan.expected
+    if expected is not None:
+        planned_id = next((member.id for member in expected.members if member.name == step.member), "none")
+        if member_id != planned_id or cluster_id != expected.cluster_id:
+            raise _failed(
+                step,
+                f"the data belongs to member {member_id} of cluster {cluster_id}, but the plan expects member "
+                f"{planned_id} of cluster {expected.cluster_id}",
+            )
+    return member_id, cluster_id
+
+
+def _failed(step: BuildData, message: str) -> VerificationFailed:
+    return VerificationFailed(
+        message,
+        subject=f"data directory built for {step.member}",
+        next_step=hint(
+            "No data was installed on the nodes. Abort the recovery, then create a plan with another source:",
+            ShellCommand("etcd-dr recover abort"),
+            ShellCommand("etcd-dr recover plan"),
+        ),
+    )
+
+
+def _whole(facts: Facts, name: str) -> int:
+    value = facts.get(name)
+    if not isinstance(value, int):
+        raise RecoveryError(
+            f"cannot continue the recovery because the journal entry of the download step has no {name}"
+        )
+    return value
+
+
+def place_from_store(step: PlaceData, node: FetchingNode, execution: Work, *, size_bytes: int) -> Facts:
+    """Try to install the data by having the node download the snapshot directly from the store.
+
+    This only speeds up the transfer. The installed directory is identical to the locally verified directory. Return the
+    transfer method, and the reason if a direct download was not used.
+    """
+    fetch = next((planned for planned in execution.plan.steps if isinstance(planned, FetchSnapshot)), None)
+    if fetch is None:
+        return {
+            "through": "exec",
+            "why_no_job": "a Job cannot be used because the data comes from a surviving member, not from the store",
+        }
+    if size_bytes < node.fetches_from_bytes:
+        return {
+            "through": "exec",
+            "why_no_job": "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes",
+        }
+    built = built_directory(execution, step.member)
+    deadline = execution.limits.copy_deadline(size_bytes)
+    try:
+        download = _download(fetch, execution, seconds=int(deadline))
+        sent_bytes = node.place_fetched(built, download, recovery_id=execution.recovery_id, deadline=deadline)
+    except Cancelled:
+        raise
+    except EtcdDrError as error:
+        execution.warn("recovery.data_through_exec", node=step.node, error=error)
+        return {"through": "exec", "why_no_job": error.message}
+    return {} if sent_bytes is None else {"through": "job", "sent_bytes": sent_bytes}
+
+
+def _download(step: FetchSnapshot, execution: Work, *, seconds: int) -> Download:
+    """Return a presigned download of the snapshot that is valid for `seconds`.
+
+    Raises StoreError or UnsupportedFormat if a node cannot download the snapshot directly.
+    """
+    archive = execution.archive()
+    manifest = _manifest(step, execution)
+    store = archive.store
+    key = archive.layout.data(manifest.snapshot_id)
+    presigned = store.presign(key, seconds=seconds)
+    file_key = b""
+    stages = tuple(stage for stage in manifest.stages if stage.name != "age")
+    if stages != manifest.stages:
+        with store.read(key) as chunks:
+            file_key = execution.ports.tools.decoder.file_key(next(chunks, b""), subject=store.url(key))
+    return Download(presigned, file_key, stages, manifest.database.size_bytes)
