@@ -1,10 +1,9 @@
-"""A plan: the option that was chosen, what it rests on, what is expected of it, and its steps in order, as data.
+"""The recovery plan: the chosen method, its preconditions, the expected result and the ordered steps.
 
-- Canonical JSON, so that `digest` means something: what a person confirmed is what is carried out, byte for byte.
-- `facts` are what the plan was made from, without what changes by itself (revisions, sizes, times). When they no
-  longer hold the plan is stale, and `changes` says what is different.
-- The ids of the new cluster are computed beforehand (`new_cluster`); its token is new for every plan.
-- A plan in the making is a `StepList`, which knows what plans of several kinds do alike.
+- The digest covers the plan's canonical JSON, so the plan that runs is exactly the plan that the user confirmed.
+- `PlanFacts` records the cluster state that the plan assumes. The plan is stale if that state changes.
+- The IDs of a new cluster are computed in advance (`domain/recovery/new_cluster.py`). Each plan uses a new cluster
+  token.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.hints import ShellCommand, hint
 
 SHORT_DIGEST = 8
-"""How many hex digits of the digest a person types."""
+"""The number of hexadecimal digits of the plan digest that the user types to confirm a plan."""
 API_SERVER = "kube-apiserver"
 KUBELET_LOGIN = "/etc/kubernetes/kubelet.conf"
 RENEW_KUBELET = hint(
@@ -42,7 +41,11 @@ RENEW_KUBELET = hint(
     ShellCommand("kubeadm init phase kubeconfig kubelet --config FILE"),
     ShellCommand("timeout 60 systemctl restart kubelet"),
 )
-"""Its own lies in /var/lib/kubelet, which no snapshot has, and is of the authority that the node had until now."""
+"""The manual step that reissues a kubelet's certificate after the CA is restored.
+
+The existing certificate was signed by the node's previous CA. It is stored in /var/lib/kubelet, which snapshots do not
+include.
+"""
 WHY_NO_PAUSE = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"
 _WHY_ASK_AGAIN = (
     "the kubelet's cache predates the recovery. Without a restart, the kubelet retries the connection only every 30 s"
@@ -53,7 +56,10 @@ _WORKS_SECONDS = 300.0
 
 
 class MemberFact(KeptRecord):
-    """What must still hold of one member. `data` names the data directory's cluster id, `empty`, or `unseen`."""
+    """The state of one member that a plan assumes.
+
+    `data` is the cluster ID in the member's data directory, or one of `empty`, `unknown` and `unseen`.
+    """
 
     name: str
     node: str
@@ -62,7 +68,11 @@ class MemberFact(KeptRecord):
 
 
 class PlanFacts(KeptRecord):
-    """What the plan was made from. `snapshot_id` is empty where no snapshot is used."""
+    """The cluster state that a plan assumes.
+
+    Values that change in normal operation, such as revisions, sizes and times, are excluded. `snapshot_id` is empty if
+    the plan does not use a snapshot.
+    """
 
     cluster_id: str | None
     standing: str
@@ -70,27 +80,31 @@ class PlanFacts(KeptRecord):
     snapshot_id: str = ""
 
     def changes(self, now: PlanFacts) -> tuple[str, ...]:
-        """Return, in sentences, what is different now; empty: the plan still fits."""
-        found = []
+        """Return a message for each difference from the current facts. The plan is still valid if there are none."""
+        differences = []
         if now.cluster_id != self.cluster_id:
-            found.append(f"the cluster ID changed from {self.cluster_id or 'unknown'} to {now.cluster_id or 'unknown'}")
+            differences.append(
+                f"the cluster ID changed from {self.cluster_id or 'unknown'} to {now.cluster_id or 'unknown'}"
+            )
         if now.standing != self.standing:
-            found.append(f"the quorum status changed from {self.standing} to {now.standing}")
+            differences.append(f"the quorum status changed from {self.standing} to {now.standing}")
         if now.snapshot_id != self.snapshot_id:
-            found.append(
+            differences.append(
                 f"the usable snapshot changed from {self.snapshot_id or 'none'} to {now.snapshot_id or 'none'}"
             )
-        before, after = ({m.name: m for m in facts.members} for facts in (self, now))
+
+        before = {member.name: member for member in self.members}
+        after = {member.name: member for member in now.members}
         for name in sorted(before.keys() | after.keys()):
             old = before.get(name)
             new = after.get(name)
             if old is None or new is None:
-                found.append(f"member {name} {'is new' if old is None else 'is no longer listed'}")
+                differences.append(f"member {name} {'is new' if old is None else 'is no longer listed'}")
             elif old != new:
-                found.append(
+                differences.append(
                     f"member {name} changed from {old.verdict} (data: {old.data}) to {new.verdict} (data: {new.data})"
                 )
-        return tuple(found)
+        return tuple(differences)
 
 
 class ExpectedMember(KeptRecord):
@@ -102,7 +116,7 @@ class ExpectedMember(KeptRecord):
 
 
 class ExpectedCluster(KeptRecord):
-    """The cluster that a rebuild or a restore makes; ids are lowercase hex text."""
+    """The cluster that a rebuild or restore will create. IDs are lowercase hexadecimal strings."""
 
     token: str
     cluster_id: str
@@ -110,7 +124,10 @@ class ExpectedCluster(KeptRecord):
 
 
 class SourceChoice(KeptRecord):
-    """Where the data comes from: a snapshot, or a survivor. What is None is known once it was fetched and proven."""
+    """The snapshot or surviving member that provides the data for a new cluster.
+
+    A field is None if its value is unknown until the data has been downloaded and verified.
+    """
 
     kind: Literal["snapshot", "survivor"]
     name: str
@@ -129,7 +146,7 @@ class SourceChoice(KeptRecord):
 
 
 class Plan(KeptRecord):
-    """One recovery, decided. `recovery_id` is new for every plan; a plan is carried out at most once."""
+    """A complete recovery plan. Each plan has a unique `recovery_id` and is executed at most once."""
 
     version: Literal[1] = 1
     recovery_id: str
@@ -152,17 +169,17 @@ class Plan(KeptRecord):
     )
     surroundings: tuple[Difference, ...] = Field(
         default=(),
-        exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
+        exclude_if=lambda value: not value,  # Preserves the digests of plans from earlier releases.
         description="the differences between the snapshot's environment and the current nodes and credentials",
     )
     trusted_unsigned: tuple[str, ...] = Field(
         default=(),
-        exclude_if=lambda found: not found,
+        exclude_if=lambda value: not value,
         description="the snapshots that the user accepted even though they have no trusted signature",
     )
     pause_first: tuple[str, ...] = Field(
         default=(),
-        exclude_if=lambda found: not found,
+        exclude_if=lambda value: not value,
         description="the controllers that would undo the recovery, and the commands to pause them",
     )
 
@@ -172,17 +189,17 @@ class Plan(KeptRecord):
 
     @property
     def digest(self) -> Digest:
-        """SHA-256 over the canonical JSON."""
+        """The SHA-256 digest of the plan's canonical JSON."""
         return Digest.of_sha256(hashlib.sha256(canonical_json(self)).digest())
 
     @property
     def short_digest(self) -> str:
-        """What a person types to confirm: the first hex digits of the digest."""
+        """The digest prefix that the user types to confirm the plan."""
         return str(self.digest).rpartition(":")[2][:SHORT_DIGEST]
 
     @property
     def driven_nodes(self) -> tuple[str, ...]:
-        """The nodes that must be reached: what is done by hand needs none."""
+        """The nodes that etcd-dr must connect to. Nodes that have only manual steps are excluded."""
         return tuple(dict.fromkeys(step.node for step in self.steps if step.node and step.kind != "by-hand"))
 
     @property
@@ -191,7 +208,7 @@ class Plan(KeptRecord):
         return next((step for step in self.steps if isinstance(step, steps.TakeSnapshot) and step.cluster_id), None)
 
     def step(self, step_id: str) -> Step:
-        """Return the step with this id. Raises KeyError."""
+        """Return the step with the given ID. Raises KeyError if there is no such step."""
         for step in self.steps:
             if step.id == step_id:
                 return step
@@ -199,14 +216,16 @@ class Plan(KeptRecord):
 
 
 def aside_name(recovery_id: str) -> str:
-    """Return what a set-aside data directory's name ends with: `<data dir>.etcd-dr-<recovery id>`."""
+    """Return the suffix for a data directory that is moved aside, as in `<data dir>.etcd-dr-<recovery ID>`."""
     return f"etcd-dr-{recovery_id}"
 
 
 @dataclass(frozen=True, slots=True)
 class PlanOrigin:
-    """Who made a plan, and when. `recovery_id` and `token` are new for every plan; `token` becomes
-    --initial-cluster-token of a new cluster."""
+    """The identity, author and creation time of a new plan.
+
+    `recovery_id` and `token` are unique to each plan. `token` becomes the `--initial-cluster-token` of a new cluster.
+    """
 
     recovery_id: str
     token: str
@@ -216,10 +235,13 @@ class PlanOrigin:
 
 
 def facts_of(assessment: Assessment, *, snapshot_id: str = "") -> PlanFacts:
-    """Return the facts of an assessment. `snapshot_id` is the one that is used, as long as it can be used.
+    """Return the facts from an assessment that must remain true for a plan to be valid.
 
-    A newer snapshot makes no plan stale; that its own is gone or no longer proven does. Whether a member that answers
-    follows a leader changes by itself while an election goes on; what matters of it is in the status of the quorum.
+    `snapshot_id` is the plan's snapshot, provided that it still exists and is verified. A newer snapshot does not
+    invalidate the plan.
+
+    All responding voters get the same verdict, because a member can briefly lose its leader during an election. The
+    quorum status already captures any relevant change.
     """
     return PlanFacts(
         cluster_id=None if assessment.cluster_id is None else id_text(assessment.cluster_id),
@@ -242,13 +264,13 @@ def _data_text(member: MemberAssessment) -> str:
     if data is None:
         return "unseen"
     if data.is_empty or member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
-        return "empty"  # also where an etcd that finds nobody to join has made its files meanwhile
+        return "empty"  # Also covers the files that etcd creates when it starts but cannot join a cluster.
     return "unknown" if data.cluster_id is None else id_text(data.cluster_id)
 
 
 @dataclass(frozen=True, slots=True)
 class NewMember:
-    """One member of the new cluster. `writers` are what writes to etcd on its node."""
+    """A member of the new cluster. `writers` lists the etcd clients on its node."""
 
     name: str
     node: str
@@ -259,22 +281,22 @@ class NewMember:
 
 
 PlacedMember = MemberAssessment | NewMember
-"""A member of the cluster as it is, or of the new one."""
+"""A member of either the current cluster or the new cluster."""
 
 
 def api_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str, ...]:
-    """Return those of these nodes on which the kubelet runs a kube-apiserver."""
+    """Return the subset of `nodes` on which the kubelet runs a kube-apiserver."""
     if not platform_named(assessment.platform).has_kubelet:
         return ()
     states = {member.node: member.node_state.value for member in assessment.members}
-    return tuple(node for node in nodes if (seen := states.get(node)) and API_SERVER in seen.writers)
+    return tuple(node for node in nodes if (state := states.get(node)) and API_SERVER in state.writers)
 
 
 class StepList(list[steps.Step]):
-    """Steps with their ids and phases. Of two kinds of a step, it takes the one that fits the platform.
+    """Builds a plan's list of steps, assigning IDs and phases and selecting each step's variant for the platform.
 
-    `saves`: snapshots are taken on the way. `through` are members that serve: one of them is asked to change the
-    cluster.
+    If `takes_snapshots` is false, snapshot steps are omitted. Methods with a `through` parameter send their request to
+    one of those members, which must be running.
     """
 
     def __init__(self, assessment: Assessment, *, saves: bool = True) -> None:
@@ -284,57 +306,65 @@ class StepList(list[steps.Step]):
         self._phase = 0
 
     def begin_phase(self) -> None:
-        """Open the next phase; one that stayed empty is not counted."""
+        """Start a new phase, unless the current phase is still empty."""
         if any(step.phase == self._phase for step in self):
             self._phase += 1
 
     def add(self, step: type[steps.Step], *, beside: bool = False, **fields: Any) -> None:
-        """Append a step. Texts that are not given are those of its class; fields that only its other kind has are left out.
+        """Append a step, dropping any fields that belong to the variant for another platform.
 
-        `beside`: it is carried out with the steps that were added last, whatever its kind.
+        Texts that are not specified use the class defaults. If `in_parallel` is true, the step joins the current phase
+        even if its type normally starts a new phase.
         """
         if not (step.shares_phase or beside):
             self.begin_phase()
-        kind = get_args(step.model_fields["kind"].annotation)[0]
-        others = step.of_talos
+
+        kinds = get_args(step.model_fields["kind"].annotation)
         if self.assessment.is_talos:
-            kind = get_args(step.model_fields["kind"].annotation)[-1]
-            others = step.of_etcd
-        fields = {name: value for name, value in fields.items() if name not in others}
+            kind = kinds[-1]
+            unused_fields = step.of_etcd
+        else:
+            kind = kinds[0]
+            unused_fields = step.of_talos
+        fields = {name: value for name, value in fields.items() if name not in unused_fields}
         parts = (f"{len(self) + 1:02d}", kind, fields.get(step.named_after))
         self.append(step(id="-".join(filter(None, parts)), kind=kind, phase=self._phase, **fields).with_texts())
 
     def add_on_nodes(
         self, step: type[steps.Step], nodes: Iterable[str], *, beside: bool = False, **fields: Any
     ) -> None:
-        """Append a phase that has this step on each of the nodes; `beside`: go on with the current one."""
+        """Append the step once for each node. The steps start a new phase unless `in_parallel` is true."""
         if not beside:
             self.begin_phase()
         for node in nodes:
             self.add(step, node=node, **fields)
 
-    def take_snapshot(self, **fields: Any) -> None:
+    def take_snapshot(self, *, beside: bool = False, **fields: Any) -> None:
         if self._saves:
-            self.add(steps.TakeSnapshot, **fields)
+            self.add(steps.TakeSnapshot, beside=beside, **fields)
 
     def add_by_hand(self, instructions: Iterable[str]) -> None:
-        """Append what a person does, one thing after the other. `NODE: WHAT` is done on that node."""
+        """Append a manual step for each instruction. The prefix `NODE: ` assigns an instruction to a node."""
         nodes = {name for member in self.assessment.members for name in (member.node, member.name)}
         for instruction in instructions:
             node, _, rest = instruction.partition(": ")
-            self.add(
-                steps.ByHand, node=node if node in nodes else "", instruction=rest if node in nodes else instruction
-            )
+            if node in nodes:
+                self.add(steps.ByHand, node=node, instruction=rest)
+            else:
+                self.add(steps.ByHand, node="", instruction=instruction)
 
-    # Members of a cluster that runs
+    # Steps for the members of a running cluster
 
     def remove_member(self, member: MemberAssessment, *, through: Iterable[PlacedMember]) -> None:
-        """Take a member out of the list, if it is there."""
+        """Add a step that removes the member, if it is in the member list."""
         if member.id is not None:
             self.add(steps.RemoveMember, member=member.name, member_id=id_text(member.id), via=_nodes(through))
 
     def make_room(self, members: Sequence[PlacedMember], *, is_compacted: bool = False) -> None:
-        """End the alarm NOSPACE, once there is room everywhere: a member whose file is still full raises it at the next write."""
+        """Add steps that free database space on all members and then disarm the NOSPACE alarm.
+
+        The order matters, because a member whose database is still full raises the alarm again on the next write.
+        """
         self.free_space(members, is_compacted=is_compacted)
         self.disarm(
             ["NOSPACE"],
@@ -343,7 +373,7 @@ class StepList(list[steps.Step]):
         )
 
     def free_space(self, members: Sequence[PlacedMember], *, is_compacted: bool = False, why: str = "") -> None:
-        """Give members the room which deleted keys and old revisions take: one after the other, the leader last."""
+        """Add steps that compact the keyspace and defragment one member at a time, with the leader last."""
         on_talos = self.assessment.is_talos
         reason: dict[str, Any] = {"why": why} if why else {}
         if not is_compacted:
@@ -359,32 +389,35 @@ class StepList(list[steps.Step]):
         self.add(steps.DisarmAlarms, alarms=kinds, kinds=kinds, via=_nodes(through), why=why)
 
     def verify(self, serving: Sequence[PlacedMember], *, lowest_revision: int | None = None) -> None:
-        """Compare all that serve; `lowest_revision` is that of the cluster as it is, unless it is named."""
+        """Add a step that verifies the running members. `lowest_revision` defaults to the current revision."""
         lowest = self.assessment.lowest_live_revision if lowest_revision is None else lowest_revision
         endpoints = [member.endpoint for member in serving if member.endpoint]
         self.add(steps.VerifyCluster, endpoints=endpoints, nodes=_nodes(serving), lowest_revision=lowest)
 
-    # Kubernetes, where a kubelet runs the control plane: from an etcd that serves to a cluster that works. The waiting stands beside the
-    # steps that save the new data, because neither needs the other.
+    # Steps that start and test Kubernetes, if a kubelet runs the control plane. The wait for the API servers runs in
+    # parallel with the snapshot of the new data, because they are independent.
 
     def start_ahead(self, nodes: Sequence[str]) -> None:
-        """Let the first of several nodes go ahead for a while."""
+        """Add a step that starts the first node's API server before the others, if there are several nodes."""
         if len(nodes) > 1:
             self.add(steps.StartAhead, node=nodes[0], deadline_seconds=_AHEAD_SECONDS)
 
     def await_api_servers(self, nodes: Sequence[str]) -> None:
-        """Add a phase that waits for every kube-apiserver by itself."""
+        """Add a phase that waits for the kube-apiserver on each node."""
         if nodes:
             self.add_on_nodes(steps.AwaitApiServer, nodes, deadline_seconds=_READY_SECONDS)
 
     def restart_kubelets(self, nodes: Sequence[str], *, why: str = _WHY_ASK_AGAIN) -> None:
-        """Add a phase that restarts kubelets: before the API servers start, because of the pauses that they make
-        after failures, and once an API server is there, because they look for it ever less often."""
+        """Add a phase that restarts the kubelets.
+
+        Before the API servers start, a restart resets the container crash backoff. After they start, a restart resets
+        the kubelet's reconnection backoff.
+        """
         if nodes:
             self.add_on_nodes(steps.RestartKubelet, nodes, why=why)
 
     def try_out(self, nodes: Sequence[str]) -> None:
-        """Add the last phases: a new pod runs, then all nodes are ready. The API server of the first node is asked."""
+        """Add the final phases, which run a test pod and wait for all nodes, using the first node's API server."""
         if nodes:
             self.begin_phase()
             self.add(steps.VerifyKubernetes, nodes=nodes, deadline_seconds=_WORKS_SECONDS)

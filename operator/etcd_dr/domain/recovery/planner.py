@@ -1,17 +1,15 @@
-"""The planner: lists the options of a recovery, recommends at most one, and makes the plan of the one that was chosen.
+"""List the recovery methods, recommend at most one, and build the plan for the chosen method.
 
-- All options are listed, in the order of `method_order`. Options that are not possible have a reason.
-- Recommended is the least destructive one that ends in a quorum without harm. While it is disputed whose data is
-  right, or not known whether the quorum is lost, none is: then a person decides, or finds out. So it is while there
-  is data of two histories, unless one of them merely began anew without its data; and while the store, or a member,
-  has more than the cluster that serves or would be started.
-- A survivor goes before a snapshot unless the snapshot has more. While a member's data is there and could not be
-  read, no new cluster is recommended: it may have more than any source.
-- The volumes that deleted claims have left go before everything else (`volumes`).
-- A plan is whole: nothing is decided while it is carried out.
-- Platforms differ in how nodes are acted on (`talos`), and in nothing else.
-- With k3s, RKE2 and k0s the ways and losses are the same, and a person carries them out with the distribution's own
-  commands: their servers start, join and restore etcd themselves, with settings that they write anew.
+- All methods are listed, in the order defined by `sort_methods`. A method that cannot be used includes the reason.
+- The planner recommends the least destructive method that safely restores quorum.
+- The planner recommends nothing if the members' data conflicts, the quorum status is unknown, or the store or a member
+  has data that the cluster is missing. The same applies if there are two data histories, unless one is only a cluster
+  that was bootstrapped again empty. In these cases, the user must investigate and decide.
+- A surviving member is preferred over a snapshot, unless the snapshot is newer. A new cluster is not recommended while
+  a member has unreadable data, which may be the newest.
+- Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/recovery/volumes.py`).
+- Platforms differ only in how the steps operate on the nodes. See `domain/recovery/talos.py` and
+  `domain/recovery/distribution_steps.py`.
 """
 
 from __future__ import annotations
@@ -20,10 +18,11 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.distributions import FETCH_RAISED, K0S, Server
 from etcd_dr.domain.recovery import talos
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NOTHING_LOST, Candidate, LostFiles, PlanOptions, Way
+from etcd_dr.domain.recovery.distribution_steps import ALARM_CAUSES, by_own_commands, is_done_by_hand
+from etcd_dr.domain.recovery.follow_up import afterwards
 from etcd_dr.domain.recovery.histories import blocking_rivals, history_text
 from etcd_dr.domain.recovery.losses import with_missing_data
 from etcd_dr.domain.recovery.method_order import sort_methods
@@ -32,7 +31,6 @@ from etcd_dr.domain.recovery.new_cluster_options import NewClusterOptions, Situa
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, StepList, facts_of
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
 from etcd_dr.domain.recovery.replacement import has_strayed, plan_replacement, replaced_members, replacements
-from etcd_dr.domain.recovery.report import afterwards
 from etcd_dr.domain.recovery.source_choice import snapshot_source, survivor_source
 from etcd_dr.domain.recovery.start_and_repair import nothing, plan_start_or_repair, repairs, start
 from etcd_dr.domain.recovery.steps import FenceWriters, PutCompanions, ReplaceFiles, SetDataAside, StartEtcd, Step
@@ -41,44 +39,43 @@ from etcd_dr.domain.snapshots.raised_revisions import bump_for
 from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
-ALARM_CAUSES = (Cause.NO_SPACE.value, Cause.FALSE_CORRUPT.value)
-_DOWN = (MemberVerdict.DOWN, MemberVerdict.SAID_INTACT)
 
+def propose(situation: Situation) -> tuple[Candidate, ...]:
+    """Return a candidate for every recovery method, with the recommended one first and then the least destructive.
 
-def propose(case: Situation) -> tuple[Candidate, ...]:
-    """Return every option, the recommended one first, then the least destructive.
-
-    Raises SnapshotNotFound, SnapshotAmbiguous where a snapshot is named that is not there.
+    Raises SnapshotNotFound or SnapshotAmbiguous if the selector does not match exactly one snapshot.
     """
-    assessment = case.assessment
-    options = case.options
-    rates = case.rates
-    new = new_cluster_options(case)
+    assessment = situation.assessment
+    options = situation.options
+    rates = situation.rates
+    new_cluster = new_cluster_options(situation)
     if assessment.is_talos:
-        found = [*talos.options_without_new_cluster(assessment, options), new.rebuild, new.restore]
+        candidates = [*talos.options_without_new_cluster(assessment, options), new_cluster.rebuild, new_cluster.restore]
     else:
-        found = [
+        candidates = [
             nothing(assessment),
             start(assessment, rates),
             *repairs(assessment, rates),
             *replacements(assessment, rates, options),
-            new.rebuild,
-            *new.other_histories,
-            new.restore,
+            new_cluster.rebuild,
+            *new_cluster.other_histories,
+            new_cluster.restore,
         ]
-    volumes = Reservation.of(case)
+
+    volumes = Reservation.of(situation)
     if volumes is not None:
-        found = [volumes.noted_in(candidate) for candidate in found]
-    best = _recommended(assessment, found, new)
-    reserve = volumes.option() if volumes is not None else without_pods(case)
-    if volumes is not None and best is not None and volumes.stands_before(best):
-        best = None
+        candidates = [volumes.noted_in(candidate) for candidate in candidates]
+    recommended = _recommended(assessment, candidates, new_cluster)
+    reserve = volumes.option() if volumes is not None else without_pods(situation)
+    if volumes is not None and recommended is not None and volumes.stands_before(recommended):
+        recommended = None
     if reserve is not None:
-        found = [reserve, *found]
-        best = reserve if reserve.is_ready else best
-    marked = [c.model_copy(update={"is_recommended": True}) if c is best else c for c in found]
+        candidates = [reserve, *candidates]
+        if reserve.is_ready:
+            recommended = reserve
+    marked = [c.model_copy(update={"is_recommended": True}) if c is recommended else c for c in candidates]
     marked = [by_own_commands(candidate, assessment) for candidate in marked]
-    return sort_methods((_with_setback(candidate, assessment) for candidate in marked), case)
+    return sort_methods((_with_setback(candidate, assessment) for candidate in marked), situation)
 
 
 def _with_setback(candidate: Candidate, assessment: Assessment) -> Candidate:
@@ -88,7 +85,9 @@ def _with_setback(candidate: Candidate, assessment: Assessment) -> Candidate:
     return candidate.model_copy(update={"loss": with_missing_data(candidate.loss, assessment.setback)})
 
 
-def _recommended(assessment: Assessment, candidates: Sequence[Candidate], new: NewClusterOptions) -> Candidate | None:
+def _recommended(
+    assessment: Assessment, candidates: Sequence[Candidate], new_cluster: NewClusterOptions
+) -> Candidate | None:
     if assessment.is_talos and (assessment.dispute or assessment.two_clusters):
         return None
     ready = [c for c in candidates if c.is_ready]
@@ -96,23 +95,31 @@ def _recommended(assessment: Assessment, candidates: Sequence[Candidate], new: N
         case QuorumStatus.HELD:
             return None if assessment.dispute else _while_held(assessment, ready)
         case QuorumStatus.MAY_RETURN:
-            is_open = blocking_rivals(assessment) or assessment.setback
+            if blocking_rivals(assessment) or assessment.setback:
+                return None
             start = _first(ready, Way.START)
             repair = _first(ready, Way.REPAIR)
-            return None if is_open else repair if _waits_in_vain(assessment, start, repair) else start or repair
+            if _waits_in_vain(assessment, start, repair):
+                return repair
+            return start or repair
         case QuorumStatus.LOST_FOR_GOOD:
-            if new.has_unread or assessment.dispute or blocking_rivals(assessment):
+            if new_cluster.has_unread or assessment.dispute or blocking_rivals(assessment):
                 return None
-            order = (new.rebuild, new.restore) if new.is_survivor_newer else (new.restore, new.rebuild)
+            order = (
+                (new_cluster.rebuild, new_cluster.restore)
+                if new_cluster.is_survivor_newer
+                else (new_cluster.restore, new_cluster.rebuild)
+            )
             return next((c for c in order if c.is_ready), None)
         case QuorumStatus.CANNOT_TELL:
             return None
 
 
 def _waits_in_vain(assessment: Assessment, start: Candidate | None, repair: Candidate | None) -> bool:
-    """Whether all that a start would wait for runs already, and a certificate of a member has expired.
+    """Return whether all members to start are already running and some member has an expired certificate.
 
-    Certificates are made on one day, and the logs of the others may have no room for the reason.
+    Certificates are usually issued together, so the other members probably have the same problem even if their logs do
+    not show it.
     """
     if start is None or repair is None or repair.target != Cause.CERTIFICATE_EXPIRED.value:
         return False
@@ -120,55 +127,63 @@ def _waits_in_vain(assessment: Assessment, start: Candidate | None, repair: Cand
 
 
 def _while_held(assessment: Assessment, ready: Sequence[Candidate]) -> Candidate | None:
-    """What is about to vanish goes first; then alarms, since they stop writes; then what is down; then what must be
-    replaced and can be from here."""
+    """Return the candidate to recommend for a cluster that has quorum.
+
+    Members whose files were deleted come first, because their data is about to be lost. Alarms come next, because they
+    block writes. They are followed by stopped members, other repairs and replacements.
+    """
     alarms = [c for c in ready if c.way is Way.REPAIR and c.target in ALARM_CAUSES]
-    # Else a member that joins might join the wrong cluster.
-    is_clear = all(has_strayed(assessment, rival) for rival in assessment.rivals)
-    by_itself = [c for c in ready if c.way is Way.REPLACE and is_clear and _must_be_replaced(assessment, c)]
-    in_order = [
+    # If it is unclear which cluster is the right one, a new member could join the wrong cluster.
+    is_unambiguous = all(has_strayed(assessment, rival) for rival in assessment.rivals)
+    required_replacements = [
+        c for c in ready if c.way is Way.REPLACE and is_unambiguous and _must_be_replaced(assessment, c)
+    ]
+    by_priority = [
         _first(ready, Way.NOTHING),
-        *(by_itself[:1] if any(m.cause is Cause.FILES_GONE for m in assessment.members) else []),
+        *(required_replacements[:1] if any(m.cause is Cause.FILES_GONE for m in assessment.members) else []),
         *alarms[:1],
         _first(ready, Way.START),
         _first(ready, Way.REPAIR),
-        *by_itself[:1],
+        *required_replacements[:1],
     ]
-    return next((c for c in in_order if c is not None), None)
+    return next((c for c in by_priority if c is not None), None)
 
 
 def _must_be_replaced(assessment: Assessment, candidate: Candidate) -> bool:
-    """A learner that answers may catch up, unless it is stuck; else it is replaced where a person asks for it."""
+    """Return whether to recommend a replacement. A running learner that can still catch up does not need one."""
     member = replaced_members(assessment, candidate.target)[0]
     return member.verdict is not MemberVerdict.LEARNER or member.cause in (Cause.FILES_GONE, Cause.LEARNER_STUCK)
 
 
-def _first(candidates: Sequence[Candidate], way: Way) -> Candidate | None:
-    return next((c for c in candidates if c.way is way), None)
+def _first(candidates: Sequence[Candidate], method: Way) -> Candidate | None:
+    return next((c for c in candidates if c.way is method), None)
 
 
 def choose(candidates: Sequence[Candidate], options: PlanOptions, *, assessment: Assessment) -> Candidate:
-    """Return the option that was asked for, else the recommended one. To name a snapshot is to ask for a restore.
+    """Return the requested candidate, or the recommended candidate if the user did not request one.
 
-    Raises NothingPossible, which says of each option what it lacks, and gives the command of what only needs flags.
+    Selecting a snapshot implies the restore method. Raises NothingPossible if no matching candidate is ready to run.
     """
-    way = options.way or (Way.RESTORE if options.selector is not None else None)
-    asked = [c for c in candidates if way in (None, c.way) and options.member in ("", c.target)]
-    is_asked_for = way is not None or bool(options.member)
-    fitting = [c for c in asked if (c.is_ready if is_asked_for else c.is_recommended)]
-    if fitting:
-        return next((c for c in fitting if c.is_recommended), fitting[0])
-    if not asked and options.member:
-        _refuse_unfit_member(candidates, way, options.member, cluster=assessment.cluster)
-    raise refusal_of(asked or [c for c in candidates if way in (None, c.way)], assessment, is_asked_for=is_asked_for)
+    method = options.way or (Way.RESTORE if options.selector is not None else None)
+    matching = [c for c in candidates if method in (None, c.way) and options.member in ("", c.target)]
+    is_requested = method is not None or bool(options.member)
+    eligible = [c for c in matching if (c.is_ready if is_requested else c.is_recommended)]
+    if eligible:
+        return next((c for c in eligible if c.is_recommended), eligible[0])
+    if not matching and options.member:
+        _refuse_unfit_member(candidates, method, options.member, cluster=assessment.cluster)
+    raise refusal_of(
+        matching or [c for c in candidates if method in (None, c.way)], assessment, is_asked_for=is_requested
+    )
 
 
 def refusal_of(
     candidates: Sequence[Candidate], assessment: Assessment, *, is_asked_for: bool = False
 ) -> NothingPossible:
-    """Return the refusal: a line for each option that is open, else for what closes them, and all as a list for programs.
+    """Return the error that explains why no recovery method was chosen.
 
-    The last line is the cure that fits.
+    The hint lists the command for each possible method or, if there are none, the obstacles. Manual steps come last.
+    The error's `ways` attribute describes all candidates for JSON output.
     """
     if is_asked_for:
         problem = combine_problems(map(_why_not_ready, candidates))
@@ -178,23 +193,26 @@ def refusal_of(
         )
     else:
         problem = f"cannot choose a recovery method automatically: {_why_nothing(assessment, candidates)}"
-    possible = [_offer(c, stated=problem) for c in candidates if c.command]
-    closed = dict.fromkeys(
+
+    method_hints = [_offer(c, stated=problem) for c in candidates if c.command]
+    obstacles = dict.fromkeys(
         f"The {c.way} method cannot be used: {c.obstacle}"
         for c in candidates
         if c.obstacle and c.way is not Way.NOTHING and c.obstacle not in problem and assessment.reason not in c.obstacle
     )
+    if not method_hints and not is_asked_for:
+        method_hints = list(obstacles)
     manual_steps = dict.fromkeys(step for c in candidates for step in c.manual_steps)
     next_step = hint(
         *assessment.urgent,
         problem_advice(problem),
         "To see the status of each member, run:",
         ShellCommand(f"etcd-dr recover assess --cluster {assessment.cluster}"),
-        *(possible or ([] if is_asked_for else closed)),
+        *method_hints,
         *(f"Manual step: {step}" for step in manual_steps),
     )
-    refusal = NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=next_step)
-    refusal.ways = [
+    error = NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=next_step)
+    error.ways = [
         {
             "way": c.way.value,
             "target": c.target,
@@ -205,7 +223,7 @@ def refusal_of(
         }
         for c in candidates
     ]
-    return refusal
+    return error
 
 
 def _why_not_ready(candidate: Candidate) -> str:
@@ -238,22 +256,25 @@ def _why_nothing(assessment: Assessment, candidates: Sequence[Candidate]) -> str
         return histories
     if not assessment.is_held:
         return f"quorum is lost; {assessment.reason}"
-    leave_alone = _first(candidates, Way.NOTHING)
-    if leave_alone is not None and leave_alone.obstacle:
-        return f"the cluster has quorum, but {leave_alone.obstacle}"
+    no_action = _first(candidates, Way.NOTHING)
+    if no_action is not None and no_action.obstacle:
+        return f"the cluster has quorum, but {no_action.obstacle}"
     return f"the cluster has quorum; {assessment.reason}"
 
 
-def _refuse_unfit_member(candidates: Sequence[Candidate], way: Way | None, member: str, *, cluster: str) -> None:
-    """Raise NothingPossible that lists the members which fit, where the option is one that names members."""
-    fitting = [c for c in candidates if c.way is way and c.target]
-    if way is None or (fitting and way not in (Way.REPLACE, Way.REBUILD)):
+def _refuse_unfit_member(candidates: Sequence[Candidate], method: Way | None, member: str, *, cluster: str) -> None:
+    """Raise NothingPossible with a list of the eligible members.
+
+    Does nothing if no method was requested, or if the method has targets that `--member` does not select.
+    """
+    eligible = [c for c in candidates if c.way is method and c.target]
+    if method is None or (eligible and method not in (Way.REPLACE, Way.REBUILD)):
         return
     names = "; ".join(
-        f"{c.target}{f' (cannot be used: {problem_summary(c.obstacle)})' if c.obstacle else ''}" for c in fitting
+        f"{c.target}{f' (cannot be used: {problem_summary(c.obstacle)})' if c.obstacle else ''}" for c in eligible
     )
     raise NothingPossible(
-        f"cannot use the {way} method with member {member} (eligible members: {names or 'none'})",
+        f"cannot use the {method} method with member {member} (eligible members: {names or 'none'})",
         subject=cluster,
         next_step=hint(
             "To see the status of each member, run:", ShellCommand(f"etcd-dr recover assess --cluster {cluster}")
@@ -262,20 +283,20 @@ def _refuse_unfit_member(candidates: Sequence[Candidate], way: Way | None, membe
 
 
 def make_plan(
-    case: Situation,
+    situation: Situation,
     candidate: Candidate,
     *,
     origin: PlanOrigin,
     refused: Sequence[Candidate] = (),
     lost_files: LostFiles = NOTHING_LOST,
 ) -> Plan:
-    """Return the plan of a candidate that `propose` made of the same assessment and catalogue.
+    """Build the plan for a candidate that `propose_candidates` returned for the same situation.
 
-    `refused` are the other candidates, kept for people. Raises NothingPossible for a candidate with an obstacle,
-    UsageError for the one that has nothing to do.
+    The other candidates are stored in the plan for reference. Raises NothingPossible if the candidate has an obstacle,
+    and UsageError if the cluster does not need recovery.
     """
-    assessment = case.assessment
-    knows_store = case.catalogue.value is not None
+    assessment = situation.assessment
+    is_store_available = situation.catalogue.value is not None
     if not candidate.is_possible:
         raise NothingPossible(
             f"the {candidate.way} method cannot be used: {problem_summary(candidate.obstacle)}",
@@ -294,20 +315,24 @@ def make_plan(
                 "To check its health in detail, run:", ShellCommand(f"etcd-dr health --cluster {assessment.cluster}")
             ),
         )
-    new = None
-    makes_new = candidate.way in (Way.REBUILD, Way.RESTORE)
-    if makes_new and assessment.server is None:
-        new = _new_cluster(case, candidate, token=origin.token, lost_files=lost_files)
-    is_watched = any(s.summary.watched is not None for s in case.snapshots)
-    steps = StepList(assessment, saves=not is_watched and (new is not None or knows_store))
-    volumes = Reservation.of(case)
+
+    new_cluster = None
+    creates_cluster = candidate.way in (Way.REBUILD, Way.RESTORE)
+    if creates_cluster and assessment.server is None:
+        new_cluster = _new_cluster(situation, candidate, token=origin.token, lost_files=lost_files)
+
+    has_external_backups = any(s.summary.watched is not None for s in situation.snapshots)
+    steps = StepList(assessment, saves=not has_external_backups and (new_cluster is not None or is_store_available))
+    volumes = Reservation.of(situation)
     reserved = volumes if candidate.way is Way.RESERVE else None
     if reserved is not None:
         reserved.plan(steps)
     elif assessment.server is not None and is_done_by_hand(candidate):
         steps.add_by_hand(candidate.manual_steps)
-    elif new is not None:
-        (talos.plan_new_cluster if assessment.is_talos else plan_new_cluster)(steps, new)
+    elif new_cluster is not None and assessment.is_talos:
+        talos.plan_new_cluster(steps, new_cluster)
+    elif new_cluster is not None:
+        plan_new_cluster(steps, new_cluster)
     elif assessment.is_talos:
         talos.plan_kept_cluster(steps, candidate)
     elif candidate.way is Way.REPLACE:
@@ -323,34 +348,34 @@ def make_plan(
         made_at=origin.made_at,
         made_by=origin.made_by,
         tool_version=origin.tool_version,
-        chosen=candidate.model_copy(update={"named": ""}),  # a plan is stored without it
-        refused=tuple(each.model_copy(update={"named": ""}) for each in refused),
+        chosen=candidate.model_copy(update={"named": ""}),  # This field is not stored.
+        refused=tuple(other.model_copy(update={"named": ""}) for other in refused),
         facts=facts_of(assessment, snapshot_id=candidate.target if candidate.way is Way.RESTORE else ""),
         highest_revision_seen=assessment.highest_revision_seen,
-        source=new.source if new else None,
-        expected=new.expected if new else None,
+        source=new_cluster.source if new_cluster else None,
+        expected=new_cluster.expected if new_cluster else None,
         steps=tuple(steps),
         afterwards=(
             *(reserved.afterwards() if reserved is not None else ()),
             *lost_files.left_to_people(_nodes_with(steps, PutCompanions)),
             *_restarts(steps, origin.recovery_id),
-            *_saving(is_watched=is_watched, is_by_hand=makes_new and new is None),
+            *_saving(is_watched=has_external_backups, is_by_hand=creates_cluster and new_cluster is None),
             *afterwards(
                 assessment,
-                new,
+                new_cluster,
                 origin.recovery_id,
-                knows_store=knows_store,
+                knows_store=is_store_available,
                 emptied=_nodes_with(steps, SetDataAside),
                 is_restore=candidate.way is Way.RESTORE,
             ),
         ),
         statements=dict(assessment.statements),
-        trusted_unsigned=tuple(str(s.id) for s in case.snapshots if not s.vouching.is_enough),
+        trusted_unsigned=tuple(str(s.id) for s in situation.snapshots if not s.vouching.is_enough),
     )
 
 
 def _saving(*, is_watched: bool, is_by_hand: bool) -> Iterator[str]:
-    """Yield how the cluster gets a backup where no step takes one."""
+    """Yield a reminder to take a backup if the plan does not take a snapshot itself."""
     if is_watched:
         yield (
             "Take a backup now with the tool that normally backs up this cluster. The cluster uses external "
@@ -365,13 +390,13 @@ def _nodes_with(steps: Sequence[Step], *kinds: type[Step]) -> frozenset[str]:
 
 
 def _restarts(steps: StepList, recovery_id: str) -> Iterator[str]:
-    """Yield what a person restarts or removes, since no step does it."""
+    """Yield the restarts and cleanup tasks that the user must perform after the recovery."""
     if nodes := sorted(_nodes_with(steps, ReplaceFiles) - _nodes_with(steps, FenceWriters)):
         yield (
             f"If kube-apiserver and kube-controller-manager run on {', '.join(nodes)}, restart them. They read "
             "the restored files only at startup."
         )
-    # What hides later changes of a unit: a drop-in that lets etcd join has its whole command line.
+    # The drop-in for joining a cluster contains the complete command line, so it overrides later changes to the unit.
     joined = sorted({step.node for step in steps if isinstance(step, StartEtcd) and step.joins})
     if joined and steps.assessment.platform == "systemd":
         yield (
@@ -385,25 +410,26 @@ def _restarts(steps: StepList, recovery_id: str) -> Iterator[str]:
         )
 
 
-def _new_cluster(case: Situation, candidate: Candidate, *, token: str, lost_files: LostFiles) -> NewCluster:
-    assessment = case.assessment
-    planned = case.planned
-    stored = case.snapshots
-    no_bump = case.options.no_bump
+def _new_cluster(situation: Situation, candidate: Candidate, *, token: str, lost_files: LostFiles) -> NewCluster:
+    assessment = situation.assessment
+    planned = situation.planned
+    snapshots = situation.snapshots
+    no_bump = situation.options.no_bump
     if candidate.way is Way.REBUILD:
         survivor = assessment.member(candidate.target)
         source = survivor_source(survivor)
-        like = stored[-1] if stored else None
+        snapshot = snapshots[-1] if snapshots else None
     else:
         survivor = None
-        like = next((s for s in stored if str(s.id) == candidate.target), None)
-        if like is None:
+        snapshot = next((s for s in snapshots if str(s.id) == candidate.target), None)
+        if snapshot is None:
             raise NothingPossible(
                 f"snapshot {candidate.target} is no longer in the store",
-                subject=assessment.cluster if case.catalogue.value else "",
+                subject=assessment.cluster if situation.catalogue.value else "",
                 next_step=hint("Create a new plan:", ShellCommand("etcd-dr recover plan")),
             )
-        source = snapshot_source(like, candidate.moment)
+        source = snapshot_source(snapshot, candidate.moment)
+
     members = planned.members
     if assessment.is_talos:
         target, problem = talos.choose_target(assessment, planned, source.plain_size_bytes or 0)
@@ -411,113 +437,27 @@ def _new_cluster(case: Situation, candidate: Candidate, *, token: str, lost_file
             raise NothingPossible(problem, subject=assessment.cluster)
         members = (target,)
         token = talos.TOKEN
+
     highest = assessment.highest_revision_seen
-    revision = source.revision or 0  # not known of a survivor on Talos: then the bump is the revision to reach
-    bump = bump_for(revision, highest_seen=highest, snapshots=stored, until=assessment.assessed_at)
+    # On Talos, a survivor's revision may be unknown. The bump then equals the target revision.
+    revision = source.revision or 0
+    bump = bump_for(revision, highest_seen=highest, snapshots=snapshots, until=assessment.assessed_at)
     # A restore of a cluster that has quorum takes a safety snapshot first.
-    is_given_up = assessment.is_held and candidate.way is Way.RESTORE and candidate.named
+    discards_live_data = assessment.is_held and candidate.way is Way.RESTORE and candidate.named
     return NewCluster(
         source=source,
         planned=planned,
         expected=expected_cluster(members, token),
         bump_revision=0 if no_bump else bump,
         lowest_revision=revision if no_bump else max(revision, highest or 0),
-        etcdutl_minor=case.fit.minor,
+        etcdutl_minor=situation.fit.minor,
         survivor=survivor,
         moment=candidate.moment,
-        gives_up=id_text(assessment.cluster_id) if is_given_up and assessment.cluster_id is not None else "",
+        gives_up=id_text(assessment.cluster_id) if discards_live_data and assessment.cluster_id is not None else "",
         lost_files=lost_files,
         by_hand=candidate.manual_steps,
-        asks_for_login=like is not None and like.manifest.database.auth_enabled,
-        old_addresses=like.expects.left.addresses if like and like.expects and like.expects.left else (),
+        asks_for_login=snapshot is not None and snapshot.manifest.database.auth_enabled,
+        old_addresses=snapshot.expects.left.addresses
+        if snapshot and snapshot.expects and snapshot.expects.left
+        else (),
     )
-
-
-# k3s, RKE2 and k0s
-
-
-def by_own_commands(candidate: Candidate, assessment: Assessment) -> Candidate:
-    """Return the option as a person carries it out."""
-    if assessment.server is None or not candidate.is_possible or not is_done_by_hand(candidate):
-        return candidate
-    steps = tuple(_own_commands(candidate, assessment, assessment.server))
-    if not steps:
-        why = hint(
-            f"{assessment.server.distribution.name} manages etcd itself, so you must use its own restore procedure",
-            "See `etcd-dr docs restore-an-external-backup`.",
-        )
-        return candidate.model_copy(update={"obstacle": why, "is_recommended": False})
-    return candidate.model_copy(update={"manual_steps": steps, "effects": (), "expected_seconds": None})
-
-
-def is_done_by_hand(candidate: Candidate) -> bool:
-    """Whether it touches nodes: alarms are disarmed, and room is made, through etcd's own API."""
-    return candidate.way is not Way.NOTHING and candidate.target not in ALARM_CAUSES
-
-
-def _own_commands(candidate: Candidate, assessment: Assessment, server: Server) -> Iterator[str]:
-    match candidate.way:
-        case Way.START:
-            yield from _start(candidate, assessment, server)
-        case Way.REPAIR:
-            yield from candidate.manual_steps
-        case Way.REPLACE:
-            for member in replaced_members(assessment, candidate.target):
-                if member.id is not None:
-                    command = f"etcdctl {server.connection_flags()} member remove {id_text(member.id)}"
-                    yield hint(
-                        f"Remove the old member {member.name} from the cluster.",
-                        "Its node cannot rejoin until the member is removed. Run this command on a healthy server:",
-                        ShellCommand(command),
-                    )
-                yield f"{member.node}: {(_server_of(member) or server).join_anew(has_data=_has_data(member))}"
-        case Way.RESTORE if server.distribution is not K0S:
-            first = next((member for member in assessment.members if _server_of(member)), None)
-            named = f"--at-revision {candidate.moment.revision}" if candidate.moment else candidate.target
-            yield from _restore(f"{FETCH_RAISED} {named}", first, assessment)
-        case Way.REBUILD if server.distribution is not K0S:
-            survivor = assessment.member(candidate.target)
-            directory = survivor.data.directory if survivor.data else server.data_dir
-            if survivor.verdict.answers and survivor.endpoint:
-                yield hint(
-                    f"Save a snapshot of {survivor.name}:",
-                    ShellCommand(f"etcd-dr snapshot save --endpoint {survivor.endpoint}"),
-                )
-            else:
-                yield hint(
-                    f"{survivor.node}: Stop {server.distribution.name} and import its etcd database:",
-                    ShellCommand(server.distribution.stop),
-                    ShellCommand(f"etcd-dr snapshot import {directory}/member/snap/db"),
-                )
-            yield from _restore(FETCH_RAISED, survivor, assessment)
-
-
-def _start(candidate: Candidate, assessment: Assessment, server: Server) -> Iterator[str]:
-    name = server.distribution.name
-    named = candidate.target.split(",")
-    down = [m for m in assessment.members if m.verdict in _DOWN or m.name in named]
-    for member in down:
-        yield hint(f"{member.node or member.name}: Start {name}, which also starts etcd:", ShellCommand(server.start))
-    if not down:
-        yield hint(
-            f"If a server does not reconnect to the etcd cluster, restart {name} on that server:",
-            ShellCommand(server.start.replace("start", "restart")),
-        )
-
-
-def _restore(fetch: str, member: MemberAssessment | None, assessment: Assessment) -> Iterator[str]:
-    server = (_server_of(member) if member else None) or assessment.server
-    node = member.node if member else ""
-    beside = {each.node or each.name: _has_data(each) for each in assessment.members if each is not member}
-    # Where no node is known, it is open which of them is restored.
-    others = beside if member is not None else {} if len(beside) == 1 else None
-    if server is not None:
-        yield from server.restore_steps(fetch, node=node, others=others)
-
-
-def _server_of(member: MemberAssessment) -> Server | None:
-    return member.launch.server if member.launch is not None else None
-
-
-def _has_data(member: MemberAssessment) -> bool:
-    return member.data is None or member.data.exists

@@ -1,18 +1,16 @@
-"""Replacing members while the quorum is held: one option for each member, and its plan over a shell.
+"""Candidates and plan steps for replacing members while the cluster has quorum.
 
-- After one is replaced the cluster is looked at again. Only members whose files were deleted under them go together:
-  each of them may end at any moment.
-- Never when too few healthy voters would be left, never a leader whose data is wrong, never while it is disputed
-  whose data is right.
-- A member that holds what the others have not is replaced only where a person names it. So is any, while a snapshot
-  has more than the cluster that serves.
-- A member whose data merely waits to be started is started, not replaced.
-- All that decides whether the join can work is looked at before a member is removed, since that cannot be taken back.
-  etcd adds no member while a voter is not connected (server/etcdserver/server.go, mayAddMember): those that are lost
-  are removed along with the one that is replaced, and join again afterwards. Nor does it add a learner beside another
-  one: whether that one is to vote or to go, a person decides.
-- The others serve all the while, so no writer of theirs is stopped. A kube-apiserver has the etcd of its own node
-  only: it would accept connections and answer nothing, and its kubelet would wait for it before it starts etcd.
+- A plan replaces one member, and then the cluster is assessed again. The exception is running members whose files were
+  deleted. They share one plan, because they can crash at any time.
+- A member is not replaced if too few healthy voters would remain, if it is a leader with incorrect data, or if it is
+  unclear which members have the correct data. A stopped member with intact data is started instead.
+- The user must select a member explicitly if it has data that the others lack, or if a snapshot is ahead of the running
+  cluster.
+- Removing a member cannot be undone, so all conditions for joining are checked first. etcd rejects new members while a
+  voter is disconnected (server/etcdserver/server.go, mayAddMember), so lost voters are removed too and rejoin later.
+  etcd also rejects a second learner, so the user must first promote or remove an existing learner.
+- Clients on the other nodes keep running. The kube-apiserver on the affected node is stopped, because it uses only the
+  local etcd. Otherwise, it would accept connections and hang, and the kubelet would wait for it before starting etcd.
 """
 
 from __future__ import annotations
@@ -37,27 +35,33 @@ from etcd_dr.hints import ShellCommand, hint
 
 _LEARNER_CAUSES = (Cause.LEARNER_STUCK, Cause.LEARNER_BEHIND)
 _LEAST_DEADLINE_SECONDS = 300.0
-_SLOWEST_CATCH_UP = 10_000_000  # bytes per second that a learner receives on a bad day
+_SLOWEST_CATCH_UP = 10_000_000  # A pessimistic estimate of a learner's replication rate.
 WHY_SNAPSHOT_AFTER = "to check that backups still work after the replacement"
 
 
 def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> Iterator[Candidate]:
-    """Yield one option for each member that could be replaced, voters first; one with its obstacle where none could."""
-    if assessment.is_held and assessment.blinded:  # a member that cannot be checked may be healthy
+    """Yield a candidate for each replaceable member, voters first.
+
+    If there is no such member, yield a single candidate whose obstacle explains why.
+    """
+    if assessment.is_held and assessment.blinded:  # A member that cannot be checked may be healthy.
         summary = "replace failed members one at a time"
         yield Candidate(way=Way.REPLACE, summary=summary, obstacle=assessment.blinded, loss=NO_LOSS)
         return
-    ending = sorted(  # they serve from deleted files; the leader last, since it hands over when it is stopped
+
+    # A learner is replaced first, because it prevents other members from joining. The leader is replaced last,
+    # because stopping it transfers leadership.
+    with_deleted_files = sorted(
         (m for m in assessment.answering if m.cause is Cause.FILES_GONE),
-        key=lambda m: (m.is_voter, m.is_leader, m.name),  # a learner first: nobody else can join beside it
+        key=lambda m: (m.is_voter, m.is_leader, m.name),
     )
-    if ending:
-        yield _candidate(assessment, ending, rates, options)
-    members = [m for m in assessment.members if m not in ending and _is_replaceable(assessment, m)]
-    found = [_candidate(assessment, (member,), rates, options) for member in members]
+    if with_deleted_files:
+        yield _candidate(assessment, with_deleted_files, rates, options)
+    members = [m for m in assessment.members if m not in with_deleted_files and _is_replaceable(assessment, m)]
+    candidates = [_candidate(assessment, (member,), rates, options) for member in members]
     voters = {m.name for m in assessment.voters}
-    yield from sorted(found, key=lambda c: (c.target not in voters, not c.is_possible, c.target))
-    if not members and not ending:
+    yield from sorted(candidates, key=lambda c: (c.target not in voters, not c.is_possible, c.target))
+    if not members and not with_deleted_files:
         yield Candidate(
             way=Way.REPLACE,
             summary="replace failed members one at a time",
@@ -67,14 +71,14 @@ def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> 
 
 
 def replaced_members(assessment: Assessment, target: str) -> tuple[MemberAssessment, ...]:
-    """Return the members that a candidate's target names, in the order in which they are replaced."""
+    """Return the members in a candidate's target, in replacement order."""
     if any(member.name == target for member in assessment.members):
         return (assessment.member(target),)
     return tuple(assessment.member(name) for name in target.split(","))
 
 
 def removed_along(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
-    """Return the lost voters that must leave the list before any member can join."""
+    """Return the other lost voters, which must be removed before any member can join."""
     return [
         m
         for m in assessment.voters
@@ -89,7 +93,8 @@ def removed_along(assessment: Assessment, members: Sequence[MemberAssessment]) -
 def _is_replaceable(assessment: Assessment, member: MemberAssessment) -> bool:
     if member.id is None:
         return assessment.is_held and bool(member.node) and not member.verdict.answers
-    if member.verdict is MemberVerdict.UNKNOWN and member.launch is None:  # a person is told what could be done by hand
+    if member.verdict is MemberVerdict.UNKNOWN and member.launch is None:
+        # The candidate is listed so that the user sees the manual steps.
         return assessment.is_held
     return member.verdict.is_lost_for_good or member.cause in _LEARNER_CAUSES
 
@@ -97,52 +102,54 @@ def _is_replaceable(assessment: Assessment, member: MemberAssessment) -> bool:
 def _candidate(
     assessment: Assessment, members: Sequence[MemberAssessment], rates: Rates, options: PlanOptions
 ) -> Candidate:
-    size = assessment.live_database_bytes
+    database_bytes = assessment.live_database_bytes
     first = members[0]
     names = ", ".join(m.name for m in members)
-    act = f"replace {names}" if first.id is not None else f"add node {first.node} as a member"
-    along = ", ".join(m.name for m in removed_along(assessment, members))
-    gone = f"remove {along} from the cluster, then " if along else ""
-    joins = "each member in turn" if len(members) > 1 else "the member"
-    is_asked_for = options.way is Way.REPLACE and options.member == first.name
-    terms = _terms(assessment, members, is_asked_for=is_asked_for)
-    if first in rivals(assessment) and not is_asked_for and not has_strayed(assessment, first):
+    action = f"replace {names}" if first.id is not None else f"add node {first.node} as a member"
+    lost_voters = ", ".join(m.name for m in removed_along(assessment, members))
+    removal = f"remove {lost_voters} from the cluster, then " if lost_voters else ""
+    subject = "each member in turn" if len(members) > 1 else "the member"
+    is_requested = options.way is Way.REPLACE and options.member == first.name
+    terms = _terms(assessment, members, is_asked_for=is_requested)
+    if first in rivals(assessment) and not is_requested and not has_strayed(assessment, first):
         terms += Terms.flag(
             f"--method replace --member {first.name}", f"{first.name} has data that the other members do not have"
         )
-    seconds = rates.stop_seconds + rates.serve_seconds(keys=None) + size / rates.place_bytes_per_second
+    seconds = rates.stop_seconds + rates.serve_seconds(keys=None) + database_bytes / rates.place_bytes_per_second
     return Candidate(
         **terms.fields(),
         way=Way.REPLACE,
         target=",".join(m.name for m in members),
-        summary=f"{gone}{act} ({joins} joins as an empty learner and is promoted after it catches up)",
+        summary=f"{removal}{action} ({subject} joins as an empty learner and is promoted after it catches up)",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=loss_of_replacing(assessment, first),
         expected_seconds=seconds * len(members),
-        effects=tuple(NodeEffect(node=m.node or m.name, effect=_effect(m, size)) for m in members),
+        effects=tuple(NodeEffect(node=m.node or m.name, effect=_effect(m, database_bytes)) for m in members),
         manual_steps=(*_by_hand(assessment, first), *terms.hands),
     )
 
 
 def has_strayed(assessment: Assessment, member: MemberAssessment) -> bool:
-    """Whether a listed member began or restored a cluster of its own, and has less than the one that still lists it.
+    """Return whether a listed member has formed a separate cluster that has less data than the main cluster.
 
-    Then it is clear which of the two is wanted, and what the other one wrote is shown as a loss.
+    In that case, the main cluster is clearly the one to keep, and the member's writes are reported as data loss.
     """
-    own = assessment.own_revision
-    if member not in assessment.rivals or member.id is None or member.revision is None or own is None:
+    cluster_revision = assessment.own_revision
+    if member not in assessment.rivals or member.id is None or member.revision is None or cluster_revision is None:
         return False
-    return member.revision < own and not member.is_outlived
+    return member.revision < cluster_revision and not member.is_outlived
 
 
-def _effect(member: MemberAssessment, size: int) -> str:
-    has_none = member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED)
-    is_empty = has_none or (member.data is not None and member.data.is_empty)
-    return f"{'' if is_empty else 'move the old data aside, then '}replicate {megabytes(size)} from the leader"
+def _effect(member: MemberAssessment, database_bytes: int) -> str:
+    has_no_data = member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED)
+    is_empty = has_no_data or (member.data is not None and member.data.is_empty)
+    return (
+        f"{'' if is_empty else 'move the old data aside, then '}replicate {megabytes(database_bytes)} from the leader"
+    )
 
 
 def _by_hand(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
-    """Return what a person does for a member whose node cannot be worked on; a removal needs the quorum."""
+    """Return the manual steps for a member whose node is inaccessible. Without quorum, there are no such steps."""
     if not assessment.is_held or (member.node and member.node_state.value is not None):
         return ()
     platform = platform_named(assessment.platform)
@@ -163,24 +170,25 @@ def _by_hand(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...
 def _terms(assessment: Assessment, members: Sequence[MemberAssessment], *, is_asked_for: bool) -> Terms:
     if not assessment.is_held:
         return Terms("replacing a member requires quorum")
-    undecided = NO_TERMS
+    confirmation = NO_TERMS
     if assessment.setback is not None and assessment.dispute == assessment.setback.reason:
-        # It serves less than there was. A person may want just that, and the member's data is kept.
+        # The cluster is missing data, but the user may accept that. The replaced member's data is preserved.
         if not is_asked_for:
-            undecided = Terms.flag(f"--method replace --member {members[0].name}", assessment.setback.finding)
+            confirmation = Terms.flag(f"--method replace --member {members[0].name}", assessment.setback.finding)
     elif assessment.dispute:
         return Terms(assessment.dispute)
     for member in members:
         obstacle = _why_not_from_cluster(assessment, member) or _why_not_from_node(assessment, member)
         if obstacle:
             return Terms(obstacle)
-    return undecided + _others_connected(assessment, members) + _no_other_learner(assessment, members)
+    return confirmation + _others_connected(assessment, members) + _no_other_learner(assessment, members)
 
 
 def _no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment]) -> Terms:
-    """etcd answers `too many learner members` to the next one (server/etcdserver/api/membership, DefaultMaxLearners).
+    """Return an obstacle if the cluster already has another learner.
 
-    A cluster that was started with a higher --max-learners is refused, too: nothing that is seen of it tells.
+    etcd rejects a second learner with `too many learner members` (server/etcdserver/api/membership,
+    DefaultMaxLearners). A higher `--max-learners` setting cannot be detected, so the default is assumed.
     """
     learner = next((m for m in assessment.members if not m.is_voter and m not in members and m.id is not None), None)
     if learner is None or learner.id is None:
@@ -196,24 +204,29 @@ def _no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment
         ShellCommand(platform.on_any_member(f"member promote {learner_id}")),
         f"If you do not need {name}, remove it instead:",
     )
-    is_hopeless = learner.verdict.answers and learner.cause is Cause.LEARNER_STUCK
-    by_hand = hint(
-        f"Remove learner {name}:" if learner.verdict.is_lost_for_good or is_hopeless else promote,
+    is_stuck = learner.verdict.answers and learner.cause is Cause.LEARNER_STUCK
+    manual_step = hint(
+        f"Remove learner {name}:" if learner.verdict.is_lost_for_good or is_stuck else promote,
         ShellCommand(platform.remove_member(learner_id)),
         "Then create a new plan.",
     )
     return Terms(
         f"{name} is already a learner, and etcd does not allow a second learner",
-        hands=(assessment.pasted(by_hand, learner),),
+        hands=(assessment.pasted(manual_step, learner),),
     )
 
 
 def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment]) -> Terms:
-    """etcd answers `unhealthy cluster` to every addition while a voter is not connected."""
-    along = removed_along(assessment, members)
-    silent = [m for m in assessment.voters if not m.is_connected and m not in (*members, *along) and m.id is not None]
-    unseen = [m for m in silent if m.verdict is MemberVerdict.UNKNOWN]
-    down = [m.name for m in silent if m not in unseen]
+    """Return the obstacle or the required flags if other voters are disconnected.
+
+    etcd rejects any new member with `unhealthy cluster` while a voter is disconnected.
+    """
+    lost_voters = removed_along(assessment, members)
+    disconnected = [
+        m for m in assessment.voters if not m.is_connected and m not in (*members, *lost_voters) and m.id is not None
+    ]
+    uninspected = [m for m in disconnected if m.verdict is MemberVerdict.UNKNOWN]
+    down = [m.name for m in disconnected if m not in uninspected]
     if down:
         return Terms(
             hint(
@@ -223,14 +236,14 @@ def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment
             )
         )
     return Terms(
-        needs=tuple(f"--lost {m.name}" for m in unseen),
+        needs=tuple(f"--lost {m.name}" for m in uninspected),
         because=tuple(
             hint(
                 f"etcd does not allow adding a member while voting member {m.name} is unreachable",
                 f"Start {m.name} (member ID {id_text(m.id or 0)}) if possible. If it is permanently lost, specify "
                 f"--lost {m.name} to remove it from the cluster during the recovery.",
             )
-            for m in unseen
+            for m in uninspected
         ),
     )
 
@@ -243,13 +256,13 @@ def _why_not_from_cluster(assessment: Assessment, member: MemberAssessment) -> s
         )
     if member.id is None or not member.is_voter:
         return ""
-    left = [m for m in assessment.voters if m.name != member.name]
-    healthy = [m for m in left if m.verdict is MemberVerdict.HEALTHY]
-    needed = quorum_size(len(left))
-    if left and len(healthy) >= needed:
+    remaining = [m for m in assessment.voters if m.name != member.name]
+    healthy = [m for m in remaining if m.verdict is MemberVerdict.HEALTHY]
+    needed = quorum_size(len(remaining))
+    if remaining and len(healthy) >= needed:
         return ""
     return (
-        f"removing {member.name} would break quorum: only {len(healthy)} of {count(len(left), 'voting member')} "
+        f"removing {member.name} would break quorum: only {len(healthy)} of {count(len(remaining), 'voting member')} "
         f"would be healthy, but quorum requires {needed}"
     )
 
@@ -279,7 +292,7 @@ def _why_not_from_node(assessment: Assessment, member: MemberAssessment) -> str:
 
 
 def _for_a_new_machine(assessment: Assessment, member: MemberAssessment) -> str:
-    """Return what a person does with a machine that has no etcd yet, as a hint."""
+    """Return a hint for adding a machine on which etcd is not set up yet."""
     platform = platform_named(assessment.platform)
     remove = (
         hint("First, remove the old member:", ShellCommand(platform.remove_member(id_text(member.id))))
@@ -290,35 +303,38 @@ def _for_a_new_machine(assessment: Assessment, member: MemberAssessment) -> str:
 
 
 def _too_old(assessment: Assessment, member: MemberAssessment) -> str:
-    """etcd joins no cluster whose version is above its own (server/etcdserver/cluster_util.go, isCompatibleWithCluster)."""
-    own = EtcdVersion.parse(member.version or "")
-    others = [EtcdVersion.parse(m.version or "") for m in assessment.answering if m is not member]
-    known = [(v.major, v.minor) for v in others if v is not None]
-    if own is None or not known or (own.major, own.minor) >= min(known):
+    """Return an obstacle if the node's etcd is older than the cluster, or an empty string otherwise.
+
+    etcd cannot join a cluster with a higher minor version (server/etcdserver/cluster_util.go, isCompatibleWithCluster).
+    """
+    node_version = EtcdVersion.parse(member.version or "")
+    other_versions = [EtcdVersion.parse(m.version or "") for m in assessment.answering if m is not member]
+    minors = [(v.major, v.minor) for v in other_versions if v is not None]
+    if node_version is None or not minors or (node_version.major, node_version.minor) >= min(minors):
         return ""
-    lowest = ".".join(map(str, min(known)))
+    lowest = ".".join(map(str, min(minors)))
     return hint(
-        f"{member.node} has etcd {own}, which cannot join a cluster that runs etcd {lowest}",
+        f"{member.node} has etcd {node_version}, which cannot join a cluster that runs etcd {lowest}",
         f"Install etcd {lowest} on {member.node} first.",
     )
 
 
 def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles) -> None:
-    """Add the steps for the members that the candidate names, one after the other."""
+    """Add the steps that replace the candidate's members one at a time."""
     assessment = plan.assessment
     members = replaced_members(assessment, candidate.target)
-    size = assessment.live_database_bytes
-    plan.add(steps.Preflight, node_bytes_needed={member.node: size + WAL_BYTES for member in members})
+    database_bytes = assessment.live_database_bytes
+    plan.add(steps.Preflight, node_bytes_needed={member.node: database_bytes + WAL_BYTES for member in members})
     save_before(plan, members)
     others = [m for m in assessment.voters if m.verdict.answers and m not in members and m.endpoint]
-    along = removed_along(assessment, members)
-    for member in along:
+    lost_voters = removed_along(assessment, members)
+    for member in lost_voters:
         _remove(plan, member, through=others)
     nodes = api_nodes(assessment, [member.node for member in members])
     for member in members:
         node = member.node
         name = member.launched_name
-        joins = joined_members(assessment, member, without=along)
+        joins = joined_members(assessment, member, without=lost_voters)
         if node in nodes:
             why = (
                 "if kube-apiserver keeps running while the local etcd is down, it hangs and prevents the kubelet "
@@ -335,10 +351,11 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
             if KUBELET_LOGIN in files:
                 plan.add(steps.ByHand, node=node, instruction=RENEW_KUBELET)
         plan.add_on_nodes(steps.StartEtcd, [node], why="the member receives all data from the leader", joins=joins)
-        deadline = max(_LEAST_DEADLINE_SECONDS, size / _SLOWEST_CATCH_UP)
+        deadline = max(_LEAST_DEADLINE_SECONDS, database_bytes / _SLOWEST_CATCH_UP)
         plan.add(steps.PromoteLearner, member=name, peer_urls=joins[name], deadline_seconds=deadline)
         if node in nodes:
             plan.add_on_nodes(steps.LiftFence, [node], why="etcd on this node is serving requests again")
+
     await_members(plan, others, added=members, deadline_seconds=_LEAST_DEADLINE_SECONDS)
     verify_replaced(plan, members, others=others)
     plan.await_api_servers(nodes)
@@ -348,13 +365,13 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
 
 
 def save_before(plan: StepList, members: Sequence[MemberAssessment]) -> None:
-    """Add a snapshot before these are replaced, unless one that answers with wrong data might be asked for it."""
+    """Add a snapshot step before the replacement, unless a running member with incorrect data could be its source."""
     if all(member.verdict.answers or not member.is_connected for member in members):
         plan.take_snapshot(why="fault tolerance is reduced during the replacement, so the cluster is backed up first")
 
 
 def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, others: Sequence[MemberAssessment]) -> None:
-    """Add the steps that follow once all of them have joined again."""
+    """Add steps that disarm any leftover CORRUPT alarm and verify the cluster after the members have rejoined."""
     if any("CORRUPT" in member.alarms for member in members):
         plan.disarm(
             ("CORRUPT",), through=others, why="the alarm stays active after the member that raised it is removed"

@@ -1,43 +1,36 @@
-"""The end of a recovery: the report, and what a person still has to restart or look at.
+"""Build the report of a recovery and format it as Markdown.
 
-- The report is made from the plan and the journal alone, so that it can be made again, anywhere.
-- There are two times, from the confirmation (`BEGUN`) on: until etcd was verified, and until Kubernetes worked.
-  Waiting for a person and time between two runs count.
-- A plan brings the quorum back, and may leave members for the next one: they are named. How many voters may fail is
-  counted from the member list that the cluster had at the end, not from the plan.
-- A new cluster has other revisions and may lack what was written last, and what watched the old one does not notice
-  by itself: objects are still served from watch caches (kubernetes/kubernetes#118501), kubelets keep pods that no
-  longer exist or exist again (kubernetes/kubernetes#131115).
+- The report depends only on the plan and the journal, so it can be regenerated on any machine.
+- The report has two durations, both measured from the user's confirmation: until etcd was verified, and until
+  Kubernetes ran a pod. They include the time spent waiting for the user and the time between runs.
+- A plan may restore quorum without recovering every member. The report lists the remaining members. It computes the
+  fault tolerance from the final member list, not from the plan.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from typing import Literal
 
 from pydantic import AwareDatetime, Field
 
-from etcd_dr.domain.cluster import id_text, quorum_size
-from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.left_behind import delete_nodes
-from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, platform_named, wipe_etcd
 from etcd_dr.domain.nodes.surroundings import reset_passwords
-from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.losses import KeptRecord, Loss
-from etcd_dr.domain.recovery.new_cluster import NewCluster
-from etcd_dr.domain.recovery.plan import API_SERVER, ExpectedCluster, MemberFact, Plan, api_nodes, aside_name
+from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, VerifyCluster
-from etcd_dr.domain.recovery.talos import labels_anywhere
 from etcd_dr.domain.signatures import sign_it_elsewhere
 from etcd_dr.domain.text import count, moment
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _TAKES_PART = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_INTACT)
-"""What answered before goes on; what a person started by hand is not looked for."""
+"""Members with these verdicts are assumed to be running, because they responded or the user started them."""
 _FACT_LABELS = {
     "voters": "voting members",
     "is_as_predicted": "data hash matches the recovery source",
@@ -53,97 +46,10 @@ _FACT_LABELS = {
     "closed_webhooks": "blocking webhooks",
 }
 _EVENT_LABELS = {"begun": "started", "intent": "step started", "undo-intent": "undo started"}
-_ORPHANED_PODS = (
-    "Until the kubelet restarts, pods created after the restore point keep running but do not appear in the API "
-    "(kubernetes/kubernetes#131115)."
-)
-_RESTART_KUBELET = hint(
-    ShellCommand("timeout 60 systemctl restart kubelet"),
-    _ORPHANED_PODS,
-    "To find such pods, compare the output of these commands:",
-    ShellCommand("kubectl get pods -A"),
-    ShellCommand("crictl ps"),
-)
-_KUBERNETES = (
-    (
-        "Restart every kube-apiserver that this recovery did not stop, including those on other machines. Until "
-        "then, they serve stale data from their watch cache (kubernetes/kubernetes#118501)."
-    ),
-    (
-        "Restart kube-controller-manager, kube-scheduler and your applications' operators, so that they reload their "
-        "state. On kubeadm, move their manifests out of /etc/kubernetes/manifests and back."
-    ),
-    (hint("Restart the kubelet on each node, one node at a time:", _RESTART_KUBELET)),
-    hint(
-        "Check leader election leases, service account tokens and webhooks:",
-        ShellCommand("kubectl get leases -A"),
-        ShellCommand("kubectl get events -A"),
-    ),
-)
-_KUBEADM = (
-    (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
-    (
-        "Restart your applications' operators. Also restart every kube-apiserver that this recovery did not stop, "
-        "including those on other machines. Until then, they use stale cached data (kubernetes/kubernetes#118501)."
-    ),
-    hint(
-        "Check for problems with service account tokens and webhooks, and for pods that fail to start:",
-        ShellCommand("kubectl get events -A"),
-        ShellCommand("kubectl get pods -A"),
-    ),
-)
-_TALOS = (
-    (
-        hint(
-            "Restart the kubelet on each node, including workers, one node at a time:",
-            RESTART_KUBELET.format(node="ADDRESS"),
-            _ORPHANED_PODS,
-        )
-    ),
-    (
-        "Restart kube-apiserver, kube-controller-manager and kube-scheduler on nodes that were not rebooted. "
-        "Also restart your applications' operators. Their caches do not match the recovered data "
-        "(kubernetes/kubernetes#118501)."
-    ),
-    (
-        hint(
-            "The wiped nodes have lost their images, pod state and local volumes. Check for pods that fail to start:",
-            ShellCommand("kubectl get pods -A"),
-            ShellCommand("kubectl get events -A"),
-        )
-    ),
-)
-_COMES_BACK = hint(
-    "Keep etcd stopped on any excluded node, because its data belongs to the old cluster.",
-    "When the node is reachable again, run this command to move that data aside and add the node to the new cluster:",
-    ShellCommand("etcd-dr recover run"),
-)
-_MAY_SERVE = hint(
-    "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
-    "change that member.",
-    "Otherwise, keep etcd stopped on that member, because its data belongs to the old cluster.",
-    "To add the member to the new cluster, first add its node to the configuration. Then run this command, which "
-    "moves the member's old data aside:",
-    ShellCommand("etcd-dr recover run"),
-)
-"""Nobody has seen that machine, so no advice may cost it its data."""
-_OWN_RELEASE = hint(
-    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. etcd-dr then uses "
-    "its old settings for the store, the schedule and retention.",
-    "If you upgraded the Helm release after the restore point, repeat the upgrade now. Otherwise, the old retention "
-    "settings may delete snapshots. To see the restored release, run:",
-    ShellCommand("helm list --all-namespaces"),
-)
-_OTHER_CLIENTS = (
-    (
-        "Restart all clients that watch this etcd cluster. Their existing watches fail with 'required revision has "
-        "been compacted'."
-    ),
-)
 
 
 class PhaseTime(KeptRecord):
-    """One phase. `seconds` from its first step's beginning to its last step's end, over all runs."""
+    """The duration of one phase, from the start of its first step to the end of its last step, across all runs."""
 
     phase: int
     title: str
@@ -199,25 +105,42 @@ class RecoveryReport(KeptRecord):
 
 
 def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryReport:
-    """Return the report of a recovery as far as it went."""
+    """Return the report of a recovery, which may still be incomplete."""
     progress = JournalProgress.of(entries)
     done = [(step, progress.facts.get(step.id, {})) for step in plan.steps if step.id in progress.done]
     safety_step = plan.safety_snapshot_step
     safety_snapshot = next((facts for step, facts in done if step is safety_step and "snapshot_id" in facts), {})
-    last = defaultdict[str, Facts](dict, {step.kind: facts for step, facts in done if step is not safety_step})
+    facts_by_kind = defaultdict[str, Facts](dict, {step.kind: facts for step, facts in done if step is not safety_step})
 
     def by_node(fact: str, *kinds: str) -> dict[str, str]:
         return {step.node: str(facts[fact]) for step, facts in done if step.kind in kinds and facts.get(fact)}
 
-    begun_at = progress.begun_at
+    started_at = progress.begun_at
     verified_at = _verified_at(plan, entries, progress)
-    kubernetes = last["await-nodes"] | last["verify-kubernetes"]
-    saved = last["take-snapshot"]
-    worked_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
-    verification = last["verify-cluster"] or last["talos-verify"]
-    fetched = last["fetch-snapshot"] | last["fetch-survivor"]
-    others = str(fetched.get("other_users") or "")
-    out = still_out(plan) if progress.state is RecoveryState.FINISHED else ()
+    kubernetes = facts_by_kind["await-nodes"] | facts_by_kind["verify-kubernetes"]
+    snapshot = facts_by_kind["take-snapshot"]
+    pod_ran_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
+    verification = facts_by_kind["verify-cluster"] or facts_by_kind["talos-verify"]
+    fetched = facts_by_kind["fetch-snapshot"] | facts_by_kind["fetch-survivor"]
+    other_users = str(fetched.get("other_users") or "")
+    unrecovered = still_out(plan) if progress.state is RecoveryState.FINISHED else ()
+
+    follow_up = [
+        *what_is_left(plan, unrecovered, facts_by_kind["await-cluster"] | verification),
+        *_safety_snapshot_advice(safety_snapshot),
+    ]
+    follow_up += [
+        hint(f"Environment difference: {difference.summary}.", difference.after)
+        for difference in plan.surroundings
+        if difference.hinders and difference.after
+    ]
+    if other_users:
+        follow_up.append(reset_passwords(other_users))
+    if snapshot.get("unsigned"):
+        follow_up.append(sign_it_elsewhere(plan.cluster, str(snapshot["snapshot_id"])))
+    follow_up += _left_in_kubernetes(kubernetes)
+    follow_up += plan.afterwards
+
     return RecoveryReport(
         recovery_id=plan.recovery_id,
         cluster=plan.cluster,
@@ -226,69 +149,60 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         state=progress.state.value,
         plan_digest=str(plan.digest),
         made_by=plan.made_by,
-        begun_at=begun_at,
+        begun_at=started_at,
         verified_at=verified_at,
         ended_at=progress.ended_at,
-        recovery_seconds=_seconds_between(begun_at, verified_at),
-        kubernetes_seconds=_seconds_between(begun_at, worked_at),
+        recovery_seconds=_seconds_between(started_at, verified_at),
+        kubernetes_seconds=_seconds_between(started_at, pod_ran_at),
         planned_loss=plan.chosen.loss,
         real_loss_revisions=_real_loss(plan, fetched.get("revision"), by_node("final_revision", "copy-data")),
         phases=_phases(plan, entries),
         expected=plan.expected,
         verification=verification,
         kubernetes=kubernetes,
-        snapshot=saved,
+        snapshot=snapshot,
         safety_snapshot=safety_snapshot,
         set_aside=by_node("aside", "set-data-aside"),
         safety_copies=by_node("copy", "copy-data", "talos-copy-data"),
-        still_out=tuple(member.name or member.node for member in out),
-        afterwards=(
-            *what_is_left(plan, out, last["await-cluster"] | verification),
-            *_safety_snapshot_advice(safety_snapshot),
-            *(
-                hint(f"Environment difference: {each.summary}.", each.after)
-                for each in plan.surroundings
-                if each.hinders and each.after
-            ),
-            *([reset_passwords(others)] if others else ()),
-            *([sign_it_elsewhere(plan.cluster, str(saved["snapshot_id"]))] if saved.get("unsigned") else ()),
-            *_left_in_kubernetes(kubernetes),
-            *plan.afterwards,
-        ),
+        still_out=tuple(member.name or member.node for member in unrecovered),
+        afterwards=tuple(follow_up),
         timeline=tuple(
             TimelineEntry(at=e.at, kind=e.kind.value, step=e.step, detail=e.detail, seconds=e.seconds) for e in entries
         ),
     )
 
 
-def _seconds_between(begun_at: datetime | None, ended_at: datetime | None) -> float | None:
-    """Return how long it took; None: not known, also where a clock was set back meanwhile."""
-    if begun_at is None or ended_at is None or ended_at < begun_at:
+def _seconds_between(started_at: datetime | None, ended_at: datetime | None) -> float | None:
+    """Return the elapsed seconds, or None if a timestamp is missing or the clock was set back."""
+    if started_at is None or ended_at is None or ended_at < started_at:
         return None
-    return (ended_at - begun_at).total_seconds()
+    return (ended_at - started_at).total_seconds()
 
 
 def _verified_at(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgress) -> datetime | None:
-    """Return when the last verification was done; for plans without one, when the members served."""
+    """Return the time when the last verification step finished, or None if verification is incomplete.
+
+    If the plan has no verification step, the steps that wait for the members are used instead.
+    """
     for kinds in (("verify-cluster", "talos-verify"), ("await-cluster", "talos-await-members")):
-        if wanted := {step.id for step in plan.steps if step.kind in kinds}:
-            ended = [entry.at for entry in entries if entry.kind is EntryKind.DONE and entry.step in wanted]
-            return max(ended) if wanted <= progress.done else None
+        if step_ids := {step.id for step in plan.steps if step.kind in kinds}:
+            finish_times = [entry.at for entry in entries if entry.kind is EntryKind.DONE and entry.step in step_ids]
+            return max(finish_times) if step_ids <= progress.done else None
     return None
 
 
-def _real_loss(plan: Plan, built_from: object, final_revisions: Mapping[str, str]) -> int | None:
+def _real_loss(plan: Plan, source_revision: object, final_revisions: Mapping[str, str]) -> int | None:
     """Return the number of discarded revisions. `final_revisions` has each node's revision after etcd was stopped."""
     planned = plan.chosen.loss.revisions
-    if planned is None or not isinstance(built_from, int):
+    if planned is None or not isinstance(source_revision, int):
         return None
     if plan.facts.standing != QuorumStatus.HELD:
         return planned
-    # The cluster kept accepting writes between the plan and the moment when it was stopped.
+    # The cluster kept accepting writes after the plan was created, until it was stopped.
     serving = {member.node for member in plan.facts.members if member.verdict == MemberVerdict.ANSWERS}
     if not serving or not serving <= final_revisions.keys():
         return None
-    return max(planned, max(int(final_revisions[node]) for node in serving) - built_from)
+    return max(planned, max(int(final_revisions[node]) for node in serving) - source_revision)
 
 
 def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
@@ -308,31 +222,31 @@ def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
 
 
 def _phases(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...]:
-    found = []
+    phases = []
     for phase in dict.fromkeys(step.phase for step in plan.steps):
         kinds = {step.id: step.kind for step in plan.steps if step.phase == phase}
-        begun = [e.at for e in entries if e.kind is EntryKind.INTENT and e.step in kinds]
-        ended = [e.at for e in entries if e.kind in (EntryKind.DONE, EntryKind.FAILED) and e.step in kinds]
-        if begun and ended:
-            seconds = max(0.0, (max(ended) - min(begun)).total_seconds())
-            found.append(PhaseTime(phase=phase, title=", ".join(dict.fromkeys(kinds.values())), seconds=seconds))
-    return tuple(found)
+        start_times = [e.at for e in entries if e.kind is EntryKind.INTENT and e.step in kinds]
+        finish_times = [e.at for e in entries if e.kind in (EntryKind.DONE, EntryKind.FAILED) and e.step in kinds]
+        if start_times and finish_times:
+            seconds = max(0.0, (max(finish_times) - min(start_times)).total_seconds())
+            phases.append(PhaseTime(phase=phase, title=", ".join(dict.fromkeys(kinds.values())), seconds=seconds))
+    return tuple(phases)
 
 
-def _left_in_kubernetes(found: Facts) -> Iterator[str]:
-    """Yield what is still in Kubernetes and may be gone from the world."""
-    if silent := found.get("silent_nodes"):
+def _left_in_kubernetes(facts: Facts) -> Iterator[str]:
+    """Yield advice about restored Node objects and webhooks whose machines or services may no longer exist."""
+    if unresponsive_nodes := facts.get("silent_nodes"):
         yield hint(
-            f"These nodes have not reported their status since the recovery: {silent}.",
+            f"These nodes have not reported their status since the recovery: {unresponsive_nodes}.",
             "If a machine is permanently gone, delete its Node object:",
             delete_nodes(),
         )
-    if closed := found.get("closed_webhooks"):
-        yield str(closed)
+    if blocking_webhooks := facts.get("closed_webhooks"):
+        yield str(blocking_webhooks)
 
 
 def still_out(plan: Plan) -> tuple[MemberFact, ...]:
-    """Return the members, and the nodes without one, that the plan does not bring back."""
+    """Return the members that the plan does not recover, including configured nodes that have no member."""
     names = set[str]()
     nodes = {member.node for member in plan.expected.members} if plan.expected else set[str]()
     for step in plan.steps:
@@ -343,24 +257,24 @@ def still_out(plan: Plan) -> tuple[MemberFact, ...]:
                 nodes.add(step.node)
             case VerifyCluster():
                 nodes |= set(step.nodes or ())
-    if plan.expected is not None:  # the old cluster's members have gone with it
+    if plan.expected is not None:  # The new cluster replaces all old members, so only the nodes matter.
         return tuple(m for m in plan.facts.members if m.node and m.node not in nodes)
     stopped = {step.node for step in plan.steps if isinstance(step, StopEtcd)}
     others = (m for m in plan.facts.members if m.name not in names and m.node not in nodes)
     return tuple(m for m in others if m.verdict not in _TAKES_PART or m.node in stopped)
 
 
-def what_is_left(plan: Plan, out: Sequence[MemberFact], served: Facts) -> tuple[str, ...]:
-    """Return who is not back, how many voters may fail, and the next command; nothing where nobody is `out`.
+def what_is_left(plan: Plan, unrecovered: Sequence[MemberFact], cluster_facts: Facts) -> tuple[str, ...]:
+    """Return advice that lists the unrecovered members, the fault tolerance and the next command.
 
-    `served` is what was found out when the members served together.
+    `cluster_facts` was recorded when the cluster became ready. The result is empty if all members were recovered.
     """
-    if not out:
+    if not unrecovered:
         return ()
-    names = ", ".join(f"{m.name or m.node} ({_verdict_label(m.verdict)})" for m in out)
+    names = ", ".join(f"{m.name or m.node} ({_verdict_label(m.verdict)})" for m in unrecovered)
     tolerance = ""
-    members = served.get("members")
-    voters = served.get("voters")
+    members = cluster_facts.get("members")
+    voters = cluster_facts.get("voters")
     if isinstance(members, int) and isinstance(voters, int):
         spare = max(0, members - quorum_size(voters))
         failures = count(spare, "more failure")
@@ -378,7 +292,7 @@ def what_is_left(plan: Plan, out: Sequence[MemberFact], served: Facts) -> tuple[
 
 
 def _verdict_label(verdict: str) -> str:
-    """Return the label of a stored verdict. A newer release may have stored one that is unknown here."""
+    """Return the label of a stored verdict. An unknown verdict from a newer release is returned unchanged."""
     return MemberVerdict(verdict).label if verdict in tuple(MemberVerdict) else verdict
 
 
@@ -392,7 +306,6 @@ def _markdown_item(text: str) -> str:
 
 
 def report_markdown(report: RecoveryReport) -> str:
-    """Return the report as a page for people."""
     sections = [
         f"# Recovery {report.recovery_id} of cluster {report.cluster}",
         _summary(report),
@@ -415,21 +328,26 @@ def report_markdown(report: RecoveryReport) -> str:
 
 def _summary(report: RecoveryReport) -> str:
     seconds = f"{report.recovery_seconds:.1f} s" if report.recovery_seconds is not None else "not verified"
-    ids = kubernetes = ""
+    ids = ""
+    kubernetes = ""
     if report.kubernetes_seconds is not None:
         kubernetes = f"- Time until a new pod ran: {report.kubernetes_seconds:.1f} s\n"
     if report.expected is not None:
         members = ", ".join(f"{member.name} {member.id}" for member in report.expected.members)
         ids = f"- New cluster ID: {report.expected.cluster_id} (members: {members})\n"
-    ended = f" at {moment(report.ended_at)}" if report.ended_at is not None else ""
-    out = f" (not yet recovered: {', '.join(report.still_out)})" if report.still_out else ""
+    finished = f" at {moment(report.ended_at)}" if report.ended_at is not None else ""
+    unrecovered = f" (not yet recovered: {', '.join(report.still_out)})" if report.still_out else ""
+    state = report.state.replace("under-way", "in progress")
+    method_line = f"- Method: {report.way} {report.target}".rstrip()
     return (
-        f"- State: {report.state.replace('under-way', 'in progress')}{ended}{out}\n- Method: {report.way} "
-        f"{report.target}"
-    ).rstrip() + (
-        f"\n- Recovery time (from confirmation to verification): {seconds}\n{kubernetes}- Expected data loss: "
-        f"{report.planned_loss.label}\n- Actual data loss: {found_loss(report) or 'unknown'}\n{ids}- Plan: "
-        f"{report.plan_digest}, created by {report.made_by}"
+        f"- State: {state}{finished}{unrecovered}\n"
+        f"{method_line}\n"
+        f"- Recovery time (from confirmation to verification): {seconds}\n"
+        f"{kubernetes}"
+        f"- Expected data loss: {report.planned_loss.label}\n"
+        f"- Actual data loss: {found_loss(report) or 'unknown'}\n"
+        f"{ids}"
+        f"- Plan: {report.plan_digest}, created by {report.made_by}"
     )
 
 
@@ -454,105 +372,3 @@ def _timeline_row(entry: TimelineEntry) -> str:
         f"| {entry.at:%Y-%m-%d %H:%M:%S} | {_EVENT_LABELS.get(entry.kind, entry.kind)} | {entry.step} | {seconds} | "
         f"{detail} |"
     )
-
-
-def afterwards(
-    assessment: Assessment,
-    new: NewCluster | None,
-    recovery_id: str,
-    *,
-    knows_store: bool,
-    emptied: Collection[str] = (),
-    is_restore: bool = False,
-) -> tuple[str, ...]:
-    """Return full sentences. `new` is None where the cluster was kept; on the nodes `emptied` old data is set aside, if there is any."""
-    cluster = assessment.cluster
-    is_talos = assessment.is_talos
-    leaves_data = any(m.node in emptied and not m.is_empty for m in assessment.members)
-    found = _after_new_cluster(assessment, new) if new is not None else []
-    if new is not None and not is_talos and not knows_store:
-        found.append(
-            hint(
-                "The store was unavailable when this plan was created, so the new cluster ID may not be registered. "
-                "If new snapshots are rejected because the cluster ID has changed, accept the new ID:",
-                ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
-            )
-        )
-    if is_restore and _stores_kubernetes(assessment):
-        found.append(_OWN_RELEASE)
-    if leaves_data:
-        found.append(
-            f"The old data is kept next to the new data, with the suffix .{aside_name(recovery_id)}. Delete it after "
-            "the cluster has been stable for a few days."
-        )
-    if any(m.cause is Cause.NO_SPACE for m in assessment.members):
-        found.append(
-            hint(
-                "Find out what filled the database. If the quota is too small, increase --quota-backend-bytes. To "
-                "see the database size, run:",
-                ShellCommand("etcd-dr health"),
-            )
-        )
-    found.append(
-        hint(
-            "Check that the cluster is healthy:",
-            ShellCommand(f"etcd-dr {'doctor' if is_talos else 'health'} --cluster {cluster}"),
-        )
-    )
-    return tuple(found)
-
-
-def _stores_kubernetes(assessment: Assessment) -> bool:
-    if assessment.is_talos or assessment.server is not None or platform_named(assessment.platform).has_kubelet:
-        return True
-    nodes = (member.node_state.value for member in assessment.members)
-    return any(node is not None and API_SERVER in node.writers for node in nodes)
-
-
-def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
-    is_talos = assessment.is_talos
-    has_writers = (
-        any(member.writers for member in new.planned.members) or platform_named(assessment.platform).has_kubelet
-    )
-    if is_talos:
-        found = list(_TALOS)
-    elif api_nodes(assessment, new.planned.nodes):
-        found = list(_KUBEADM)
-    else:
-        found = list(_KUBERNETES if has_writers else _OTHER_CLIENTS)
-    if not new.bump_revision:
-        found.insert(
-            0,
-            "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same "
-            "revision numbers again.",
-        )
-    lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
-    # A member without a name never started: there is none to keep stopped, and its address may have been a slip.
-    nameless = {m.name for m in assessment.members if m.id is not None and m.name == id_text(m.id)}
-    elsewhere = {m.name for m in assessment.members if not m.node}
-    left_out: dict[tuple[str, str], list[str]] = {}
-    for name, reason in new.planned.excluded.items():
-        if name not in nameless:
-            advice = _MAY_SERVE if name in elsewhere else _COMES_BACK
-            left_out.setdefault((reason, "" if is_talos else advice), []).append(name)
-    found += [
-        hint(f"Excluded from the new cluster: {', '.join(names)} ({reason}).", advice)
-        for (reason, advice), names in left_out.items()
-    ]
-    if is_talos:
-        if lost:
-            found.append(
-                hint(
-                    f"If a member that was declared lost ({lost}) comes back online, it could join the new cluster "
-                    "with outdated data and cause data inconsistency.",
-                    "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
-                    "node before it can reconnect to the other nodes:",
-                    ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
-                )
-            )
-        found.append(
-            "The etcd data was copied to this machine before the wipe. To find the copy, look for a `copies` "
-            f"directory under `{assessment.cluster}/recoveries` in the etcd-dr state directory. Delete the copy when "
-            "you no longer need it."
-        )
-    return found

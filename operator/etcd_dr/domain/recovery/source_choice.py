@@ -1,24 +1,27 @@
-"""Where the data of a new cluster comes from: a snapshot, with what the log of changes puts behind it, or a survivor.
+"""Choose the data source for a new cluster: a snapshot plus the change log, or a surviving member.
 
-- Where nobody names a moment it is the end of the log: the last that is known of the cluster, whatever became of its
-  members. A snapshot that was passed over is no loss where the log goes on from the one before it.
-- The log is read while the plan is made. Where that ends early (no key, damage, no trusted signature), what was read
-  until then is used, and the plan says what was not; where nothing can be read it is the snapshot alone.
-- A damaged or unproven snapshot is skipped, and named: an older proven one restores, a newer broken one does not.
-  Where none is left that is used by itself, the newest that a flag makes usable is offered with that flag.
-- One that was taken after a mass deletion is used, because only a person knows whether that was meant; the pinned one
-  that still has the keys is named beside it. One of a cluster that began anew without its data is used where it is
-  asked for (domain/snapshots/new_beginning.py).
-- A snapshot of another etcd cluster is refused: foreign data under this cluster's names is worse than none. A file
-  that was imported names no cluster, and is used only where it is asked for. One that Talos sent names none either,
-  because Talos does not tell etcd's id: it is stored under this cluster's name because we put it there. Of a watched
-  backup the configuration says that this cluster's lie there, unless they are of several.
-- Of survivors the one that applied most is the best. What a member applied was committed, and is the same everywhere
-  up to that index (Raft, state machine safety): so the applied index decides, then the term, then the revision. The
-  term does not come first: a live member has the current one, which rises with every election that it tries alone.
-  Where a database does not say its index (etcd 3.4 and older), revisions are compared.
-- Members whose data is known to be wrong are no survivors; one that cannot start is, when its database can be read.
-  One whose database could not be read may be one, and is named (`unread`): what it has is not known.
+Snapshots and the change log:
+
+- The default restore point is the end of the change log, which is the cluster's last known state. Skipping a snapshot
+  loses no data if the log continues from the previous snapshot.
+- The log is read during planning. If a missing key, damage or an untrusted signature stops the read early, the plan
+  uses the readable part and reports the rest. If no part is readable, only the snapshot is restored.
+- Damaged and unverified snapshots are skipped and reported. If no snapshot is usable by default, the newest snapshot
+  that a flag would allow is offered with that flag.
+- A snapshot taken after a mass deletion is used, because only the user knows whether the deletion was intended. The
+  plan also mentions the pinned snapshot that still has the keys.
+- A snapshot of a cluster that was bootstrapped again empty is used only on request (`lacks_its_data`).
+- A snapshot of another cluster is rejected, because restoring the wrong data is worse than restoring none. An imported
+  file has no cluster ID and is used only on request. A Talos snapshot has no cluster ID either, but is accepted because
+  etcd-dr stored it for this cluster. Configured external backups are accepted unless they come from several clusters.
+
+Surviving members:
+
+- Members are ranked by applied index, then term, then revision. Applied entries are committed and identical on all
+  members (Raft's state machine safety). The term does not rank first, because an isolated member increments it with
+  every failed election. If an index is unknown (etcd 3.4 and older), only revisions are compared.
+- Members with incorrect data are excluded. A member that cannot start qualifies if its database is readable. Members
+  with an unreadable database are reported, because they may have newer data.
 """
 
 from __future__ import annotations
@@ -69,11 +72,12 @@ _NOBODY_ASKED = (
 
 @dataclass(frozen=True, slots=True)
 class LogReading:
-    """What came of reading the log up to the moment that was chosen.
+    """The result of reading the change log up to the selected restore point.
 
-    `moment` None: nothing of it could be read. `problem`: why it ends before the moment that was chosen. `pause`: how
-    long it took at most from one of its last segments to the next. `given_up` is known where a person names the
-    moment.
+    - `restore_point` is the last point that was read, or None if the log is unreadable.
+    - `segment_interval` is the longest interval between the most recent segments.
+    - `problem` explains why reading stopped before the selected point.
+    - `discarded_writes` describes the later writes. It is set only if the user specified the restore point.
     """
 
     selection: MomentSelection
@@ -88,9 +92,15 @@ class LogReading:
 
 
 def end_of_log(log: ChangeLog, snapshots: Sequence[Snapshot]) -> Moment | None:
-    """Return the last moment of the log, also where nothing was written since the newest snapshot: until when is worth knowing."""
-    if not snapshots or (latest := log.latest(snapshots)) is not None:
-        return latest if snapshots else None
+    """Return the last restore point in the change log, or None if the log does not extend any of the snapshots.
+
+    A point is returned even if nothing was written after the newest snapshot, because it shows how long that snapshot
+    stayed current.
+    """
+    if not snapshots:
+        return None
+    if (latest := log.latest(snapshots)) is not None:
+        return latest
     newest = snapshots[-1]
     for span in reversed(log.believing(snapshots).spans):
         if span.last == revision_of(newest) and span.until > newest.taken_at and newest in span.bases(snapshots):
@@ -98,43 +108,44 @@ def end_of_log(log: ChangeLog, snapshots: Sequence[Snapshot]) -> Moment | None:
     return None
 
 
-def flags_naming(selector: Selector | None, snapshot_id: str, behind: LogMoment | None) -> str:
-    """Return the options by which a command means the same data whenever it is typed, whatever is saved until then.
+def flags_naming(selector: Selector | None, snapshot_id: str, restore_point: LogMoment | None) -> str:
+    """Return the command-line flags that select this restore point, even after newer backups are saved.
 
-    `behind` is what the log of changes adds to the snapshot; None: nothing.
+    `restore_point` is None if only the snapshot is restored.
     """
     match selector:
         case AtTime(at):
             return f"--at {time_document(at)}"
-        case AtRevision(revision, by) if behind is not None:
+        case AtRevision(revision, by) if restore_point is not None:
             return f"--at-revision {revision}" + (f" --at {time_document(by)}" if by is not None else "")
-        case _ if behind is not None:
-            return f"--at {time_document(behind.at + timedelta(microseconds=999_999))}"  # to the second, and nothing is cut off
+        case _ if restore_point is not None:
+            # Round up to a full second so that no change is excluded.
+            return f"--at {time_document(restore_point.at + timedelta(microseconds=999_999))}"
         case _:
             return f"--snapshot {snapshot_id}"
 
 
 def usual_pause(log: ChangeLog) -> timedelta | None:
-    """Return how long it took at most from one of the last segments to the next."""
+    """Return the longest time that one of the most recent segments covers, or None if there are no segments."""
     recent = log.newest.segments[-_RECENT:] if log.newest is not None else ()
     return max((segment.name.until - segment.name.since for segment in recent), default=None)
 
 
-def later_segments(log: ChangeLog, chosen: Moment, *, revision: int) -> Iterator[Span]:
-    """Yield what the log has behind a moment, as spans from there on, oldest first."""
+def later_segments(log: ChangeLog, restore_point: Moment, *, revision: int) -> Iterator[Span]:
+    """Yield the spans of the change log after a restore point, oldest first."""
     for span in log.spans:
-        if span.until >= chosen.at and (segments := tuple(s for s in span.segments if s.name.last > revision)):
+        if span.until >= restore_point.at and (segments := tuple(s for s in span.segments if s.name.last > revision)):
             yield Span(span.stretch, segments)
 
 
-def restored_at(log: ChangeLog, chosen: Moment) -> datetime | None:
-    """Return when, after a moment, a history began that counts on from an older revision; None: none is known.
+def restored_at(log: ChangeLog, restore_point: Moment) -> datetime | None:
+    """Return the first time after a restore point at which the log's revisions went backward, or None.
 
-    A snapshot was restored then by other means, and later revisions are no later changes.
+    This indicates that a snapshot was restored outside etcd-dr, so a higher revision no longer implies a later change.
     """
     highest: Span | None = None
     for span in log.spans:
-        if highest is not None and span.since > max(highest.until, chosen.at) and span.first <= highest.last:
+        if highest is not None and span.since > max(highest.until, restore_point.at) and span.first <= highest.last:
             return span.since
         if highest is None or span.last > highest.last:
             highest = span
@@ -143,7 +154,10 @@ def restored_at(log: ChangeLog, chosen: Moment) -> datetime | None:
 
 @dataclass(frozen=True, slots=True)
 class VersionFit:
-    """`server` is the lowest version that the nodes of the new cluster run, None: unknown."""
+    """The result of checking the nodes' etcd version against the source data.
+
+    `server` is the lowest version on the nodes of the new cluster, or None if it is unknown.
+    """
 
     server: EtcdVersion | None
     note: str = ""
@@ -155,12 +169,12 @@ class VersionFit:
 
 
 def minor_text(version: EtcdVersion | None) -> str | None:
-    """Return `3.5` for 3.5.30."""
+    """Return the major and minor version, such as `3.5` for 3.5.30."""
     return None if version is None else f"{version.major}.{version.minor}"
 
 
 def common_version(texts: list[str | None]) -> str | None:
-    """Return the version that most say; of equals the lower one. None where none says one."""
+    """Return the most common version, preferring the lower one in a tie, or None if no version is known."""
     counts = Counter(v for v in (EtcdVersion.parse(text) for text in texts if text) if v is not None)
     best = min(counts, key=lambda version: (-counts[version], version), default=None)
     return None if best is None else str(best)
@@ -169,56 +183,63 @@ def common_version(texts: list[str | None]) -> str | None:
 def fit_versions(
     assessment: Assessment, planned: NewMembers, snapshot: Snapshot | None, *, allow_other_minor: bool
 ) -> VersionFit:
-    """Return whether nodes and snapshot fit; `snapshot` None: the source is the cluster's own data.
+    """Check that the nodes' etcd version can use the snapshot. `snapshot` is None for a rebuild from a member.
 
-    The restore tool, the server and the snapshot are of one minor (etcd-io/etcd#13070). An older snapshot, by one
-    minor, is what an upgrade under way looks like, and is used. A newer one is refused: etcd 3.6 and later do not
-    start on data of a newer cluster version ("invalid downgrade", server/etcdserver/version), and older ones may not
-    know its records.
+    The restore tool, the server and the snapshot should have the same minor version (etcd-io/etcd#13070). A snapshot
+    from the previous minor version is accepted, because that is equivalent to an upgrade. A newer snapshot requires
+    `--other-minor`. etcd 3.6 and later reject newer data with "invalid downgrade" (server/etcdserver/version), and
+    older versions may not understand its records.
     """
     server, note = _servers(assessment, planned)
     if server is None or snapshot is None:
         return VersionFit(server, note)
-    taken = server_version(snapshot.manifest)
-    if taken is None:
+    snapshot_version = server_version(snapshot.manifest)
+    if snapshot_version is None:
         return VersionFit(server, note or "the snapshot's etcd version is unknown")
-    steps = (server.major - taken.major) * 100 + server.minor - taken.minor
-    if steps == 0:
+    minor_distance = (server.major - snapshot_version.major) * 100 + server.minor - snapshot_version.minor
+    if minor_distance == 0:
         return VersionFit(server, note)
-    difference = f"the snapshot is from etcd {minor_text(taken)}, but the nodes run etcd {server}"
-    if 0 <= steps <= 1 or allow_other_minor:
+    difference = f"the snapshot is from etcd {minor_text(snapshot_version)}, but the nodes run etcd {server}"
+    if 0 <= minor_distance <= 1 or allow_other_minor:
         return VersionFit(server, difference)
     return VersionFit(server, note, Terms.flag("--other-minor", difference))
 
 
-def tool_terms(tools: Sequence[EtcdVersion] | None, fit: VersionFit, *, must_bump: bool) -> Terms:
-    """Return what the restore tools at hand allow; `tools` None: they were not looked for."""
-    if tools is None or choose_version(tools, fit.server, must_bump=must_bump) is not None:
+def tool_terms(tools: Sequence[EtcdVersion] | None, compatibility: VersionFit, *, must_bump: bool) -> Terms:
+    """Return the obstacle or required flag if no suitable restore tool is installed.
+
+    `tools` lists the installed versions. If it is None, the check is skipped.
+    """
+    if tools is None or choose_version(tools, compatibility.server, must_bump=must_bump) is not None:
         return NO_TERMS
-    there = ", ".join(map(str, sorted(tools))) or "none"
+    installed = ", ".join(map(str, sorted(tools))) or "none"
     ability = " with revision bump support (3.4.27, 3.5.10 or later)" if must_bump else ""
-    tool = f"{restore_tool(fit.server)}{f' for etcd {fit.minor}' if fit.minor else ''}{ability}"
-    reason = f"cannot find {tool} on this machine (installed versions: {there})"
-    if must_bump and choose_version(tools, fit.server, must_bump=False) is not None:
+    for_version = f" for etcd {compatibility.minor}" if compatibility.minor else ""
+    tool = f"{restore_tool(compatibility.server)}{for_version}{ability}"
+    reason = f"cannot find {tool} on this machine (installed versions: {installed})"
+    if must_bump and choose_version(tools, compatibility.server, must_bump=False) is not None:
         return Terms.flag("--no-bump", f"{reason}. Without a revision bump, you must restart every etcd client")
-    return Terms(reason, hands=(get_programs(fit.server),))
+    return Terms(reason, hands=(get_programs(compatibility.server),))
 
 
 def _servers(assessment: Assessment, planned: NewMembers) -> tuple[EtcdVersion | None, str]:
+    """Return the lowest etcd version on the planned nodes, and a note if their minor versions differ."""
     texts = [m.version for m in assessment.members if m.node in planned.nodes and m.version]
-    found = sorted({v for v in map(EtcdVersion.parse, texts) if v is not None})
-    if not found:
+    versions = sorted({v for v in map(EtcdVersion.parse, texts) if v is not None})
+    if not versions:
         return EtcdVersion.parse(assessment.etcd_version or ""), ""
-    minors = sorted({(v.major, v.minor) for v in found})
-    note = f"the nodes run different minor versions of etcd ({', '.join(map(str, found))})" if len(minors) > 1 else ""
-    return found[0], note
+    minors = sorted({(v.major, v.minor) for v in versions})
+    note = (
+        f"the nodes run different minor versions of etcd ({', '.join(map(str, versions))})" if len(minors) > 1 else ""
+    )
+    return versions[0], note
 
 
 def server_version(manifest: Manifest) -> EtcdVersion | None:
-    """Return the version of the cluster that a snapshot is of, as far as the manifest knows.
+    """Return the etcd version of the snapshot's cluster, or None if the manifest does not record it.
 
-    A new cluster goes by 3.0 until its members have told one another their versions (server/etcdserver/server.go,
-    monitorVersions), and a file that was taken right after a recovery says so.
+    Version 3.0 is ignored. A new cluster reports it until the members have exchanged their versions
+    (server/etcdserver/server.go, monitorVersions), so it can appear in a snapshot taken right after a recovery.
     """
     source = manifest.source
     database = manifest.database
@@ -231,7 +252,11 @@ def server_version(manifest: Manifest) -> EtcdVersion | None:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChoice:
-    """`reasons` say what was skipped. `terms`: why there is none, or which flags this one needs. `logged`: what is put behind it."""
+    """The snapshot that was chosen for a restore, or the reason why no snapshot is usable.
+
+    `reasons` explains the choice and lists the skipped snapshots. `preconditions` holds the obstacle or the required
+    flags. `log_result` describes the changes to replay on top of the snapshot.
+    """
 
     snapshot: Snapshot | None
     reasons: tuple[str, ...] = ()
@@ -241,26 +266,26 @@ class SnapshotChoice:
 
     @property
     def moment(self) -> LogMoment | None:
-        """The moment behind the snapshot, also where nothing was written until then."""
+        """The restore point in the change log, if any. It may be set even if there are no changes to replay."""
         return self.logged.moment if self.logged is not None else None
 
     @property
     def revision(self) -> int | None:
-        """The revision that the data has."""
+        """The revision of the data to restore."""
         if self.snapshot is None:
             return None
         return self.moment.revision if self.moment is not None else revision_of(self.snapshot)
 
     @property
     def at(self) -> datetime | None:
-        """When the cluster was as the data is."""
+        """The point in time that the restored data represents."""
         if self.snapshot is None:
             return None
         return self.moment.at if self.moment is not None else self.snapshot.taken_at
 
     @property
     def words(self) -> str:
-        """What it is, for a sentence."""
+        """A description of the restore point for use in messages."""
         if self.moment is None or not self.moment.changes or self.logged is None:
             return f"snapshot {self.snapshot.id if self.snapshot else ''}"
         return "the end of the change log" if self.logged.given_up is None else "the requested point in time"
@@ -269,24 +294,25 @@ class SnapshotChoice:
 def moment_in_question(
     assessment: Assessment, catalogue: Catalogue, log: ChangeLog, options: PlanOptions
 ) -> MomentSelection | None:
-    """Return which moment of the log a restore would go to: the one that was named, else the end. None: it has nothing to say.
+    """Return the requested restore point in the change log, which defaults to the end of the log.
 
-    The end of the log is nothing to go back to while the cluster serves that it is of: there it is the newest
-    snapshot, as ever. Raises as `select_moment`.
+    Return None if the change log does not apply. In particular, a cluster that is still running with all its data
+    defaults to the newest snapshot, because the end of the log is its current state. Raises the same errors as
+    `select_moment`.
     """
     if options.selector is not None:
         return select_moment(catalogue, log, options.selector, now=assessment.assessed_at)
     newest = catalogue.newest
     cluster_id = assessment.cluster_id
-    known = assessment.known_cluster_ids
-    serves_on = assessment.is_held and assessment.setback is None and cluster_id is not None
-    if serves_on and newest is not None and not is_foreign(newest, (cluster_id or 0,)):
+    known_cluster_ids = assessment.known_cluster_ids
+    is_running_intact = assessment.is_held and assessment.setback is None and cluster_id is not None
+    if is_running_intact and newest is not None and not is_foreign(newest, (cluster_id or 0,)):
         return None
-    is_mixed = bool(clusters_in(catalogue))
+    has_several_clusters = bool(clusters_in(catalogue))
     usable = [
-        each
-        for each in filter(catalogue.counts, catalogue.snapshots)
-        if not _refusal(each, known, options, is_asked_for=False, is_mixed=is_mixed)
+        snapshot
+        for snapshot in filter(catalogue.counts, catalogue.snapshots)
+        if not _refusal(snapshot, known_cluster_ids, options, is_asked_for=False, is_mixed=has_several_clusters)
     ]
     end = end_of_log(log.believing(catalogue.snapshots), usable)
     return MomentSelection(end) if end is not None else None
@@ -295,110 +321,122 @@ def moment_in_question(
 def choose_snapshot(
     catalogue: Catalogue, *, known_cluster_ids: tuple[int, ...], options: PlanOptions, logged: LogReading | None = None
 ) -> SnapshotChoice:
-    """Return the snapshot to restore, and what of the log goes behind it. `logged` is what was read for `moment_in_question`.
+    """Return the snapshot to restore and the changes to replay on top of it.
 
-    Raises SnapshotNotFound, SnapshotAmbiguous where `options` name none.
+    `log_result` is the result of reading the log up to the point from `select_log_restore_point`. Raises
+    SnapshotNotFound or SnapshotAmbiguous if the selector does not match exactly one snapshot.
     """
     choice = _with_log(_choose_snapshot(catalogue, known_cluster_ids, options, logged), logged)
     caution = catalogue.cautions.get(choice.snapshot.summary.id) if choice.snapshot is not None else None
     return choice if caution is None else replace(choice, warnings=(caution.message,))
 
 
-def _with_log(choice: SnapshotChoice, logged: LogReading | None) -> SnapshotChoice:
-    if logged is None or choice.terms.obstacle:
+def _with_log(choice: SnapshotChoice, log_result: LogReading | None) -> SnapshotChoice:
+    if log_result is None or choice.terms.obstacle:
         return choice
-    unread = logged.problem
-    if logged.moment is None:
+    problem = log_result.problem
+    if log_result.moment is None:
         return replace(
-            choice, reasons=(f"only the snapshot is restored, without the change log: {unread}", *choice.reasons)
+            choice, reasons=(f"only the snapshot is restored, without the change log: {problem}", *choice.reasons)
         )
-    # The log was read as far as an older snapshot only.
-    if choice.revision is not None and logged.moment.revision < choice.revision:
-        return replace(choice, reasons=(unread, *choice.reasons))
-    told = (
-        f"the change log adds {count(logged.moment.changes, 'change')} to the snapshot, up to "
-        f"{moment(logged.moment.at)}"
-    )
-    alone = f"To restore only the snapshot, specify --snapshot {logged.snapshot.id}"
-    reasons = [*([unread] if unread else []), *([f"{told}. {alone}"] if logged.moment.changes else [])]
-    return replace(choice, snapshot=logged.snapshot, logged=logged, reasons=(*reasons, *choice.reasons))
+    # The readable part of the log stops before the chosen snapshot.
+    if choice.revision is not None and log_result.moment.revision < choice.revision:
+        return replace(choice, reasons=(problem, *choice.reasons))
+
+    reasons = [problem] if problem else []
+    if log_result.moment.changes:
+        reasons.append(
+            f"the change log adds {count(log_result.moment.changes, 'change')} to the snapshot, up to "
+            f"{moment(log_result.moment.at)}. To restore only the snapshot, specify --snapshot {log_result.snapshot.id}"
+        )
+    return replace(choice, snapshot=log_result.snapshot, logged=log_result, reasons=(*reasons, *choice.reasons))
 
 
 def _choose_snapshot(
-    catalogue: Catalogue, known_cluster_ids: tuple[int, ...], options: PlanOptions, logged: LogReading | None
+    catalogue: Catalogue, known_cluster_ids: tuple[int, ...], options: PlanOptions, log_result: LogReading | None
 ) -> SnapshotChoice:
     if options.selector is not None:
         selection = (
-            Selection(logged.snapshot, logged.selection.is_exact, logged.selection.note)
-            if logged is not None
+            Selection(log_result.snapshot, log_result.selection.is_exact, log_result.selection.note)
+            if log_result is not None
             else select(catalogue, options.selector)
         )
-        refusal = _refusal(selection.snapshot, known_cluster_ids, options, is_asked_for=True)
+        rejection = _refusal(selection.snapshot, known_cluster_ids, options, is_asked_for=True)
         notes = ("this is the requested restore point", *([selection.note] if selection.note else []))
-        is_final = not refusal or selection.snapshot.is_damaged
+        is_final = not rejection or selection.snapshot.is_damaged
         return SnapshotChoice(
-            selection.snapshot, notes, Terms(refusal) if is_final else Terms.flag("--foreign-snapshot", refusal)
+            selection.snapshot, notes, Terms(rejection) if is_final else Terms.flag("--foreign-snapshot", rejection)
         )
+
     skipped: list[str] = []
     with_flags: list[SnapshotChoice] = []
-    is_mixed = bool(clusters_in(catalogue))
+    has_several_clusters = bool(clusters_in(catalogue))
     for snapshot in filter(catalogue.counts, reversed(catalogue.snapshots)):
-        refusal = _refusal(snapshot, known_cluster_ids, options, is_asked_for=False, is_mixed=is_mixed)
-        if not refusal:
+        rejection = _refusal(snapshot, known_cluster_ids, options, is_asked_for=False, is_mixed=has_several_clusters)
+        if not rejection:
             newer = passed_over(catalogue, after=snapshot)
-            told = [*([newer] if newer else []), *([_NOBODY_ASKED] if catalogue.is_signed_unasked else [])]
-            return SnapshotChoice(snapshot, (*_vanished(catalogue, snapshot), *told, *_name_first(skipped)))
-        skipped.append(f"skipped {snapshot.id}: {refusal}")
+            catalog_notes = [newer] if newer else []
+            if catalogue.is_signed_unasked:
+                catalog_notes.append(_NOBODY_ASKED)
+            return SnapshotChoice(snapshot, (*_vanished(catalogue, snapshot), *catalog_notes, *_name_first(skipped)))
+        skipped.append(f"skipped {snapshot.id}: {rejection}")
         if not snapshot.is_damaged:
-            foreign = Terms.flag("--foreign-snapshot", refusal) if is_foreign(snapshot, known_cluster_ids) else NO_TERMS
-            with_flags.append(SnapshotChoice(snapshot, (), Terms.flag(f"--snapshot {snapshot.id}", refusal) + foreign))
+            foreign = (
+                Terms.flag("--foreign-snapshot", rejection) if is_foreign(snapshot, known_cluster_ids) else NO_TERMS
+            )
+            with_flags.append(
+                SnapshotChoice(snapshot, (), Terms.flag(f"--snapshot {snapshot.id}", rejection) + foreign)
+            )
+
     if with_flags:
-        best = min(with_flags, key=lambda choice: len(choice.terms.needs))  # the newest of our own, else of any
+        # This selects the newest snapshot of this cluster, or else the newest snapshot of any cluster.
+        best = min(with_flags, key=lambda choice: len(choice.terms.needs))
         return replace(best, reasons=_name_first(skipped))
+    return SnapshotChoice(None, (), Terms(_explain_no_snapshot(catalogue, skipped)))
+
+
+def _explain_no_snapshot(catalogue: Catalogue, skipped: Sequence[str]) -> str:
     if catalogue.unsigned and not catalogue.snapshots:
-        # None is proposed: the newest may be what somebody put there for this moment. A person names the one to trust.
+        # An attacker may have planted the newest unsigned snapshot, so the user must choose which snapshot to trust.
         problem, next_step = nobody_vouches(catalogue)
-        return SnapshotChoice(
-            None,
-            (),
-            Terms(
-                hint(
-                    problem,
-                    next_step,
-                    "To use a snapshot that you know is genuine, specify its ID in both flags: --snapshot ID "
-                    "--trust-unsigned ID.",
-                )
-            ),
+        return hint(
+            problem,
+            next_step,
+            "To use a snapshot that you know is genuine, specify its ID in both flags: --snapshot ID "
+            "--trust-unsigned ID.",
         )
     if catalogue.hidden:
-        obstacle = hint(
+        return hint(
             "this cluster's snapshots are hidden by delete markers",
             "Undelete the snapshots first:",
             ShellCommand("etcd-dr snapshot undelete"),
         )
-        return SnapshotChoice(None, (), Terms(obstacle))
+
     unreadable = [f"skipped {entry.name}: {entry.reason}" for entry in catalogue.unreadable]
-    lost = [f"snapshot {each} is missing" for each in sorted(catalogue.lost_ids, reverse=True)]
-    why = combine_problems(_name_first([*skipped, *unreadable, *lost]))
-    return SnapshotChoice(
-        None, (), Terms(f"the store has no verified snapshot of this cluster{f': {why}' if why else ''}")
-    )
+    lost = [f"snapshot {snapshot_id} is missing" for snapshot_id in sorted(catalogue.lost_ids, reverse=True)]
+    details = combine_problems(_name_first([*skipped, *unreadable, *lost]))
+    return f"the store has no verified snapshot of this cluster{f': {details}' if details else ''}"
 
 
 def is_foreign(snapshot: Snapshot, known_cluster_ids: tuple[int, ...]) -> bool:
-    """Tell whether the snapshot names a cluster that is not this one. Where no id is known, none is foreign."""
-    found = parse_id_text(snapshot.summary.cluster_id)
-    return bool(known_cluster_ids) and found is not None and found not in known_cluster_ids
+    """Return whether the snapshot is from another cluster. The result is False if either cluster ID is unknown."""
+    cluster_id = parse_id_text(snapshot.summary.cluster_id)
+    return bool(known_cluster_ids) and cluster_id is not None and cluster_id not in known_cluster_ids
 
 
 def _refusal(
-    snapshot: Snapshot, known: tuple[int, ...], options: PlanOptions, *, is_asked_for: bool, is_mixed: bool = False
+    snapshot: Snapshot,
+    known_cluster_ids: tuple[int, ...],
+    options: PlanOptions,
+    *,
+    is_asked_for: bool,
+    is_mixed: bool = False,
 ) -> str:
     if snapshot.is_damaged:
         return f"the snapshot is damaged: {snapshot.damage}"
-    if is_foreign(snapshot, known) and not options.foreign_snapshot:
-        ours = ", ".join(id_text(value) for value in known)
-        return f"the snapshot is from etcd cluster {snapshot.summary.cluster_id}, but this cluster is {ours}"
+    if is_foreign(snapshot, known_cluster_ids) and not options.foreign_snapshot:
+        expected_ids = ", ".join(id_text(value) for value in known_cluster_ids)
+        return f"the snapshot is from etcd cluster {snapshot.summary.cluster_id}, but this cluster is {expected_ids}"
     if is_asked_for:
         return ""
     if not snapshot.is_proven:
@@ -406,34 +444,34 @@ def _refusal(
             "the snapshot is not verified", "To verify it, run:", ShellCommand(f"etcd-dr snapshot verify {snapshot.id}")
         )
     source = snapshot.manifest.source
-    is_watched = snapshot.summary.watched is not None
-    if source.cluster_id is not None or source.kind == "talos" or (is_watched and not is_mixed):
+    is_external = snapshot.summary.watched is not None
+    if source.cluster_id is not None or source.kind == "talos" or (is_external and not is_mixed):
         return ""
-    why = (
+    reason = (
         "the external backups are from several clusters"
-        if is_watched
+        if is_external
         else "the snapshot was imported and has no cluster ID"
     )
-    return f"{why}. To use this snapshot, specify its ID"
+    return f"{reason}. To use this snapshot, specify its ID"
 
 
 def _vanished(catalogue: Catalogue, chosen: Snapshot) -> tuple[str, ...]:
-    """Return the newest mass deletion that is not acknowledged and whose keys the chosen snapshot lacks."""
-    held = [
+    """Return a note if the chosen snapshot lacks the keys from the latest unacknowledged mass deletion."""
+    deletions = [
         (snapshot.pin.fall, snapshot.id)
         for snapshot in catalogue.snapshots
         if snapshot.pin is not None and snapshot.pin.fall is not None and snapshot.order < chosen.order
     ]
-    if not held:
+    if not deletions:
         return ()
-    fall, good = max(held, key=lambda entry: entry[0].at)
-    if not is_of_what_is_left(chosen, fall):
+    deletion, pinned_id = max(deletions, key=lambda entry: entry[0].at)
+    if not is_of_what_is_left(chosen, deletion):
         return ()
     lost = (
-        f"{fall.percent:.0f}% of all keys were deleted at {fall.at:%Y-%m-%d %H:%M} UTC. This snapshot was taken "
-        "later and does not contain them"
+        f"{deletion.percent:.0f}% of all keys were deleted at {deletion.at:%Y-%m-%d %H:%M} UTC. "
+        "This snapshot was taken later and does not contain them"
     )
-    return (f"{lost}. To restore the deleted keys, specify --snapshot {good}",)
+    return (f"{lost}. To restore the deleted keys, specify --snapshot {pinned_id}",)
 
 
 def _name_first(skipped: list[str]) -> tuple[str, ...]:
@@ -443,8 +481,11 @@ def _name_first(skipped: list[str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class SurvivorChoice:
-    """`reasons` compare it with the others. `terms`: why there is none, or which flags this one needs. `unread` are
-    members whose data is there and could not be read."""
+    """The surviving member that was chosen for a rebuild, or the reason why no member is usable.
+
+    `reasons` compares the member with the other survivors. `preconditions` holds the obstacle or the required flags.
+    `unreadable_members` lists the members whose data exists but could not be read.
+    """
 
     survivor: MemberAssessment | None
     reasons: tuple[str, ...] = ()
@@ -453,37 +494,41 @@ class SurvivorChoice:
 
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
-    """Return the best survivor, or the one that was asked for."""
-    found = [m for m in assessment.members if _may_serve(m)]
-    unread = tuple(m for m in assessment.members if m not in found and _is_unread(m))
-    if not found:
+    """Return the requested surviving member or, by default, the member with the newest data."""
+    survivors = [m for m in assessment.members if _may_serve(m)]
+    unreadable = tuple(m for m in assessment.members if m not in survivors and _is_unread(m))
+    if not survivors:
         reason = "no member with usable data was found"
-        if unread:
-            ways = dict.fromkeys(map(_how_to_read, unread))
-            reason = hint(f"cannot read the data of {', '.join(m.name for m in unread)}", *ways)
-        return SurvivorChoice(None, terms=Terms(reason), unread=unread)
-    knows_index = all(m.applied_index is not None for m in found)
-    found.sort(key=lambda member: _order(member, knows_index=knows_index))
-    asked_for = next((m for m in found if m.name == options.member), None)
-    if options.member and asked_for is None:
-        names = ", ".join(m.name for m in found)
+        if unreadable:
+            advice = dict.fromkeys(map(_how_to_read, unreadable))
+            reason = hint(f"cannot read the data of {', '.join(m.name for m in unreadable)}", *advice)
+        return SurvivorChoice(None, terms=Terms(reason), unread=unreadable)
+    has_applied_index = all(m.applied_index is not None for m in survivors)
+    survivors.sort(key=lambda member: _order(member, knows_index=has_applied_index))
+    requested = next((m for m in survivors if m.name == options.member), None)
+    if options.member and requested is None:
+        names = ", ".join(m.name for m in survivors)
         return SurvivorChoice(
-            None, terms=Terms(f"{options.member} has no usable data (members with usable data: {names})"), unread=unread
+            None,
+            terms=Terms(f"{options.member} has no usable data (members with usable data: {names})"),
+            unread=unreadable,
         )
-    best = asked_for or found[0]
-    reasons = [f"{best.name} ({_place(best)}) was chosen over {m.name} ({_place(m)})" for m in found if m is not best]
-    if reasons and knows_index and asked_for is None:
+    best = requested or survivors[0]
+    reasons = [
+        f"{best.name} ({_place(best)}) was chosen over {m.name} ({_place(m)})" for m in survivors if m is not best
+    ]
+    if reasons and has_applied_index and requested is None:
         reasons.append(
             "members apply only committed entries, so the member with the highest applied index has the newest "
             "data, regardless of its Raft term"
         )
-    is_open = bool(assessment.dispute) and asked_for is None
-    terms = Terms.flag(f"--method rebuild --member {best.name}", assessment.dispute) if is_open else NO_TERMS
-    return SurvivorChoice(best, tuple(reasons), terms, unread)
+    needs_confirmation = bool(assessment.dispute) and requested is None
+    terms = Terms.flag(f"--method rebuild --member {best.name}", assessment.dispute) if needs_confirmation else NO_TERMS
+    return SurvivorChoice(best, tuple(reasons), terms, unreadable)
 
 
 def unread_reasons(choice: SurvivorChoice) -> tuple[str, ...]:
-    """Return what would make more of members whose data is there and could not be read."""
+    """Return a warning with advice for each member whose data exists but could not be read."""
     return tuple(hint(f"cannot read the data on {m.name}, which may be newer", _how_to_read(m)) for m in choice.unread)
 
 
@@ -497,10 +542,10 @@ def _how_to_read(member: MemberAssessment) -> str:
 
 
 def _is_unread(member: MemberAssessment) -> bool:
-    """Whether it has a database that could not be looked into, because its process runs or is started again and again."""
+    """Return whether the member has a database that could not be read because etcd is running or crash-looping."""
     data = member.data
     if member.verdict is MemberVerdict.DOWN:
-        return not has_only_its_log(data)  # what that may have is told apart (`setbacks.why_look_again`)
+        return not has_only_its_log(data)  # `describe_hidden_data` reports members that have only a WAL.
     return member.verdict is MemberVerdict.DAMAGED and member.is_silent and data is not None and data.peek is None
 
 
@@ -512,7 +557,10 @@ def _may_serve(member: MemberAssessment) -> bool:
 
 
 def _order(member: MemberAssessment, *, knows_index: bool) -> tuple[int, int, int, bool, str]:
-    """Best first. Of equals one that answers, since its data comes in one proven stream; then by name."""
+    """Return a sort key that puts the member with the newest data first.
+
+    In a tie, a responding member wins, because it can stream a snapshot with a checksum.
+    """
     index = (member.applied_index or 0) if knows_index else 0
     term = (member.raft_term or 0) if knows_index else 0
     return (-index, -term, -(member.revision or 0), not member.verdict.answers, member.name)
@@ -524,17 +572,20 @@ def _place(member: MemberAssessment) -> str:
     return f"term {term or 'unknown'}, applied index {index or 'unknown'}, revision {member.revision}"
 
 
-def snapshot_source(snapshot: Snapshot, moment: LogMoment | None = None) -> SourceChoice:
-    """Return what is known of a snapshot before it is fetched. The hash of a `moment` behind it is known afterwards."""
+def snapshot_source(snapshot: Snapshot, restore_point: LogMoment | None = None) -> SourceChoice:
+    """Describe a snapshot as the data source of a plan.
+
+    If a restore point is given, the hash is omitted, because it is known only after the changes are replayed.
+    """
     manifest = snapshot.manifest
     database = snapshot.manifest.database
     return SourceChoice(
         kind="snapshot",
         name=str(snapshot.id),
-        revision=moment.revision if moment else database.revision,
-        hash_kv=None if moment else database.hash_kv,
+        revision=restore_point.revision if restore_point else database.revision,
+        hash_kv=None if restore_point else database.hash_kv,
         live_keys=database.live_keys,
-        plain_size_bytes=database.size_bytes + (moment.size_bytes if moment else 0),
+        plain_size_bytes=database.size_bytes + (restore_point.size_bytes if restore_point else 0),
         stored_size_bytes=manifest.stored_size_bytes,
         plain_digest=str(manifest.plain_digest),
         signed_by=snapshot.vouching.signer if snapshot.vouching.standing is Standing.SIGNED else "",
@@ -545,9 +596,10 @@ def snapshot_source(snapshot: Snapshot, moment: LogMoment | None = None) -> Sour
 
 
 def survivor_source(survivor: MemberAssessment) -> SourceChoice:
-    """Return what is known of a survivor before its data is taken. That is not its alarms: it may have any.
+    """Describe a surviving member as the data source of a plan.
 
-    A stopped member's database file has no trailer; what a server streams has one.
+    The alarms stored in its data are not known yet, so all types are assumed. A snapshot streamed from a running member
+    has a checksum trailer, but a stopped member's database file does not.
     """
     return SourceChoice(
         kind="survivor",

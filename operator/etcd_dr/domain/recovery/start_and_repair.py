@@ -1,18 +1,17 @@
-"""The options that touch no data, and their steps over a shell: do nothing, start what is down, remove a cause.
+"""Candidates and plan steps for the methods that keep the members' data: do nothing, start and repair.
 
-- A member is started where its data is there and nothing keeps it down. A cause that only a person can remove is a
-  step by hand, which comes first, and what it kept down is started after it.
-- An alarm is disarmed once its cause is gone, or it is raised again. Where the database reached its quota, room is
-  made on the members that serve, and then on those that were started.
-- Without a quorum, a voter that began anew on an empty disk is stopped before the others start. It has forgotten what
-  it confirmed: with its vote, one that lags could lead, and what only the others have would be lost.
-- Members that never started join after the others, one after the other: two that join at once wait for each other for
-  ever.
-- Whoever has the old address of a member in its list never finds it; the member itself still finds those that stayed.
-  The list is changed through the quorum. Without one, members that all moved need a new cluster (`assessment`). A
-  learner is replaced instead: up to etcd 3.6, `member update` makes a voter of it that never votes
-  (domain/health/membership.py).
-- Once the members serve, what was nearly lost is saved before anything else is tried out.
+- A member is started if it has its data and no fault prevents it from running. If only the user can fix the fault, a
+  manual step comes first.
+- An alarm is disarmed only after its cause is fixed, because etcd would otherwise raise it again. If the database has
+  reached its quota, space is freed first on the running members and then on the newly started members.
+- Without quorum, a voter that restarted on an empty disk is stopped before the other members start. It has lost the
+  writes that it acknowledged, so its vote could elect a lagging leader and discard committed data.
+- Members that never started join last, one at a time. Two members that join together wait for each other forever.
+- If a member's address changes, it can still reach its peers, but they cannot reach it. Updating the member list
+  requires quorum, so a new cluster is needed if all addresses have changed (`domain/recovery/assessment.py`). A learner
+  is replaced instead of updated. Up to etcd 3.6, `member update` turns a learner into a voter that never votes
+  (`domain/health/membership.py`).
+- After the members are running, the plan takes a snapshot before it tests Kubernetes.
 """
 
 from __future__ import annotations
@@ -55,55 +54,56 @@ _ONLY_HISTORY = Loss(
 
 
 def nothing(assessment: Assessment) -> Candidate:
-    """Return the option of leaving the cluster alone."""
-    serves = assessment.is_held
+    """Return the candidate that leaves the cluster unchanged."""
     affected: dict[str, list[MemberAssessment]] = {}
     for member in assessment.members:
         is_running_well = member.verdict in (MemberVerdict.HEALTHY, MemberVerdict.LEARNER)
         if not is_running_well or member.cause not in (Cause.NONE, Cause.LEARNER_BEHIND):
             affected.setdefault(cause_label(member.cause) or member.verdict.label, []).append(member)
-    flaws = [
+    problems = [
         f"{_names(members)} {for_count(len(members), 'needs', 'need')} attention ({problem})"
         for problem, members in affected.items()
     ]
-    flaws += [f"the {kind} alarm is active" for kind in assessment.alarms]
+    problems += [f"the {kind} alarm is active" for kind in assessment.alarms]
+
+    obstacle = assessment.two_clusters  # Checked first, because both clusters may have quorum.
+    if not obstacle and not assessment.is_held:
+        obstacle = assessment.blinded or f"the cluster does not have quorum; {assessment.reason}"
     return Candidate(
         way=Way.NOTHING,
         summary="do nothing, because the cluster is available",
         reasons=(assessment.reason,),
-        obstacle=assessment.two_clusters  # each of them may serve
-        or ("" if serves else assessment.blinded or f"the cluster does not have quorum; {assessment.reason}")
-        or assessment.dispute
-        or "; ".join(flaws),
+        obstacle=obstacle or assessment.dispute or "; ".join(problems),
         loss=NO_LOSS,
         expected_seconds=0.0,
     )
 
 
 def start(assessment: Assessment, rates: Rates) -> Candidate:
-    """Return the option of starting what is down with its data; where all of it runs, of waiting for it."""
+    """Return the candidate that starts the stopped members, or waits for them if they are already running."""
     members = startable(assessment)
     history = history_text(assessment)
     added = [m for m in assessment.members if m.verdict is MemberVerdict.NEVER_STARTED]
-    by_hand = [m for m in assessment.members if m.verdict is MemberVerdict.SAID_INTACT]
-    by_hand += [m for m in added if not m.node]
-    terms = _start_terms(assessment, members, by_hand)
+    manually_started = [m for m in assessment.members if m.verdict is MemberVerdict.SAID_INTACT]
+    manually_started += [m for m in added if not m.node]
+    terms = _start_terms(assessment, members, manually_started)
     summary = "wait for the members to reconnect"
-    if terms.needs:  # what it needs is a word about those that cannot be seen
-        unseen = [m for m in assessment.voters if f"--intact {m.name}" in terms.needs]
-        summary = f"start {_names([*members, *by_hand, *unseen])} if the data is intact"
-    elif members or by_hand:
-        only_logs = [m for m in members if has_only_its_log(m.data)]
-        known = [m for m in (*members, *by_hand) if m not in added and m not in only_logs]
-        summaries = (
-            (known, f"start {_names(known)} with the existing data"),
-            (
-                only_logs,
-                f"start {_names(only_logs)} so that etcd can try to recreate the missing database from the WAL",
-            ),
-            (added, f"start {_names(added)} for the first time to join the cluster"),
-        )
-        summary = ", and ".join(told for found, told in summaries if found)
+    if terms.needs:  # The user must confirm that the uninspected members are intact.
+        uninspected = [m for m in assessment.voters if f"--intact {m.name}" in terms.needs]
+        summary = f"start {_names([*members, *manually_started, *uninspected])} if the data is intact"
+    elif members or manually_started:
+        wal_only = [m for m in members if has_only_its_log(m.data)]
+        with_data = [m for m in (*members, *manually_started) if m not in added and m not in wal_only]
+        actions = []
+        if with_data:
+            actions.append(f"start {_names(with_data)} with the existing data")
+        if wal_only:
+            actions.append(
+                f"start {_names(wal_only)} so that etcd can try to recreate the missing database from the WAL"
+            )
+        if added:
+            actions.append(f"start {_names(added)} for the first time to join the cluster")
+        summary = ", and ".join(actions)
     start_etcd = platform_named(assessment.platform).start_etcd
     return Candidate(
         **terms.fields(),
@@ -128,14 +128,14 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
             _start_added(assessment, m, is_only_one=len(added) == 1)
             if m in added
             else hint(f"{m.node or m.name}: Start etcd:", ShellCommand(start_etcd))
-            for m in by_hand
+            for m in manually_started
         ),
     )
 
 
 def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_one: bool) -> str:
-    """Return what a person does for a member that was added on a machine which nobody configured, and never started."""
-    turn = (
+    """Return the manual step for a member that was added but never started and has no configured node."""
+    order_advice = (
         ""
         if is_only_one
         else (
@@ -151,13 +151,13 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
         )
     else:
         voters = assessment.voters
-        left = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
+        remaining = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
         outcome = (
             (
                 "The cluster cannot reach quorum without this member. The following command creates a plan to "
                 "rebuild the cluster from a surviving member"
             )
-            if len(left) < quorum_size(len(voters))
+            if len(remaining) < quorum_size(len(voters))
             else "The following command plans a recovery that does not wait for this member"
         )
         if_mistyped = hint(
@@ -168,50 +168,49 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
         f"Start etcd on the machine with peer URL {', '.join(member.peer_urls)}.",
         "This member was added to the cluster but never started. Start it with that peer URL and with "
         "--initial-cluster-state=existing.",
-        turn,
+        order_advice,
         if_mistyped,
     )
 
 
 def _forgetful(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the voters that run without the data that they had, and wait for the others."""
+    """Return the voters that have lost their data but are running and waiting for quorum."""
     if assessment.is_held:
         return []
     return [m for m in assessment.voters if m.node and m.verdict is MemberVerdict.WIPED and m.is_silent]
 
 
 def startable(assessment: Assessment, *, after: Cause = Cause.NONE) -> list[MemberAssessment]:
-    """Return the members that a plan can start; `after` is a cause that a person has removed by then.
+    """Return the members that a plan can start, assuming that `fixed_cause` has been fixed.
 
-    They are down with their data, or were added and never started, on a node that can be reached.
+    These members have a reachable node. They are either stopped with intact data, or were added but never started.
     """
-    is_held = assessment.is_held
+    has_quorum = assessment.is_held
 
     def can_start(member: MemberAssessment) -> bool:
         if member.verdict is MemberVerdict.NEVER_STARTED:
             return member.launch is not None and not member.launch.problem and member.cause in (Cause.NONE, after)
-        comes_first = _is_by_hand(member.cause) or (is_held and member.cause is Cause.ADDRESS_CHANGED)
-        is_free = member.cause is after if comes_first else member.launch is not None
-        return member.verdict is MemberVerdict.DOWN and is_free
+        requires_repair = _is_by_hand(member.cause) or (has_quorum and member.cause is Cause.ADDRESS_CHANGED)
+        is_unblocked = member.cause is after if requires_repair else member.launch is not None
+        return member.verdict is MemberVerdict.DOWN and is_unblocked
 
     return [member for member in assessment.members if member.node and can_start(member)]
 
 
 def _is_by_hand(cause: Cause) -> bool:
-    """Whether only a person can remove it."""
     return cause in FAULTS and bool(FAULTS[cause].by_hand)
 
 
 def _is_full(assessment: Assessment, started: Sequence[MemberAssessment]) -> bool:
-    """Whether the database reached its quota, of those that serve or of those that are started: each has a file of its own."""
+    """Return whether the database of a running member or of a member in `started` has reached its quota."""
     return "NOSPACE" in assessment.alarms or any(member.cause is Cause.NO_SPACE for member in started)
 
 
 def _held_back(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the members with a cause that only a person can remove, whether it keeps them down already or will.
+    """Return the members with a fault that only the user can fix, including members that are still running.
 
-    An expired certificate lets a member go on until it has to connect anew. A forced new cluster harms the others, so
-    it counts for a member that has lost its data, too.
+    A member with an expired certificate keeps working until it must reconnect. `--force-new-cluster` harms the other
+    members, so it counts even on a member that has lost its data.
     """
     return [
         m
@@ -233,43 +232,49 @@ def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
 
 
 def _start_terms(
-    assessment: Assessment, members: Sequence[MemberAssessment], by_hand: Sequence[MemberAssessment]
+    assessment: Assessment, members: Sequence[MemberAssessment], manually_started: Sequence[MemberAssessment]
 ) -> Terms:
     if assessment.blinded:
         return Terms(assessment.blinded)
-    held_back = _held_back(assessment)
-    silent = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
-    unseen = [m for m in silent if m.node_state.value is None]
-    # What keeps a member from being started although its node can be reached, such as a manifest that was moved.
-    not_as_it_is = combine_problems(
+    needs_repair = _held_back(assessment)
+    unknown = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
+    uninspected = [m for m in unknown if m.node_state.value is None]
+    # These problems, such as a moved manifest, prevent a member from starting even though its node is reachable.
+    launch_problems = combine_problems(
         hint(
             f"cannot start etcd on {m.node}: {state.problem or 'no etcd manifest or unit was found'}",
             "Fix this problem, then run the assessment again.",
         )
-        for m in silent
+        for m in unknown
         if (state := m.node_state.value) is not None
     )
-    once_seen = Terms(
-        needs=tuple(f"--intact {m.name}" for m in unseen),
+    confirm_intact = Terms(
+        needs=tuple(f"--intact {m.name}" for m in uninspected),
         because=(
-            f"cannot inspect {_names(unseen)}. If the member data is intact, you can start etcd without data loss",
+            f"cannot inspect {_names(uninspected)}. If the member data is intact, you can start etcd without data loss",
         ),
     )
+
     if assessment.is_held:
-        if members or by_hand:
+        if members or manually_started:
             return NO_TERMS
-        down = [m for m in held_back if m.verdict is MemberVerdict.DOWN]
+        down = [m for m in needs_repair if m.verdict is MemberVerdict.DOWN]
         reason = f"{_names(down)} must be repaired before etcd is started (use --method repair)" if down else ""
-        return once_seen if unseen else Terms(not_as_it_is or reason or "there is no stopped member with usable data")
-    answering = [m for m in assessment.answering if m not in held_back]
-    could_vote = sum(m.is_voter for m in (*answering, *members, *by_hand))
+        return (
+            confirm_intact
+            if uninspected
+            else Terms(launch_problems or reason or "there is no stopped member with usable data")
+        )
+
+    responding = [m for m in assessment.answering if m not in needs_repair]
+    could_vote = sum(m.is_voter for m in (*responding, *members, *manually_started))
     needed = quorum_size(len(assessment.voters))
     if assessment.voters and could_vote >= needed:
         return Terms(assessment.reason) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else NO_TERMS
-    if unseen and could_vote + len(unseen) >= needed:
-        return once_seen
-    if not_as_it_is and could_vote + len(silent) >= needed:
-        return Terms(not_as_it_is)
+    if uninspected and could_vote + len(uninspected) >= needed:
+        return confirm_intact
+    if launch_problems and could_vote + len(unknown) >= needed:
+        return Terms(launch_problems)
     return Terms(
         f"{could_vote} of {count(len(assessment.voters), 'voting member')} would be running, but quorum "
         f"requires {needed}"
@@ -277,9 +282,13 @@ def _start_terms(
 
 
 def repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
-    """Yield one option for each cause that was found; one with its obstacle where none was."""
-    found = [*alarm_repairs(assessment, rates), *_address_repairs(assessment, rates), *_repairs_by_hand(assessment)]
-    yield from found or [
+    """Yield a repair candidate for each detected fault, or a single blocked candidate if there are no faults."""
+    candidates = [
+        *alarm_repairs(assessment, rates),
+        *_address_repairs(assessment, rates),
+        *_repairs_by_hand(assessment),
+    ]
+    yield from candidates or [
         Candidate(
             way=Way.REPAIR,
             summary="fix the problem that prevents members from running",
@@ -290,13 +299,13 @@ def repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
 
 
 def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
-    """Yield one option for each alarm that can be disarmed."""
-    is_held = assessment.is_held
-    answering = assessment.answering
-    obstacle = "" if is_held else "disarming an alarm requires quorum"
+    """Yield a repair candidate for each alarm that can be disarmed."""
+    has_quorum = assessment.is_held
+    responding = assessment.answering
+    obstacle = "" if has_quorum else "disarming an alarm requires quorum"
     if "NOSPACE" in assessment.alarms:
-        size = sum(m.database_bytes or 0 for m in answering)
-        warnings = _probe_warnings(answering)
+        database_bytes = sum(m.database_bytes or 0 for m in responding)
+        warnings = _probe_warnings(responding)
         yield Candidate(
             way=Way.REPAIR,
             target=Cause.NO_SPACE.value,
@@ -305,23 +314,23 @@ def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
             warnings=warnings,
             obstacle=obstacle,
             loss=_ONLY_HISTORY,
-            expected_seconds=size / rates.defragment_bytes_per_second + rates.election_seconds,
+            expected_seconds=database_bytes / rates.defragment_bytes_per_second + rates.election_seconds,
             effects=tuple(
                 NodeEffect(
                     node=m.node or m.name,
                     effect="defragment the database, one member at a time. A member does not respond while it is "
                     "being defragmented",
                 )
-                for m in answering
+                for m in responding
             ),
         )
-    accused = [m for m in answering if "CORRUPT" in m.alarms]
-    if accused and all(m.cause is Cause.FALSE_CORRUPT for m in accused):
+    alarmed = [m for m in responding if "CORRUPT" in m.alarms]
+    if alarmed and all(m.cause is Cause.FALSE_CORRUPT for m in alarmed):
         yield Candidate(
             way=Way.REPAIR,
             target=Cause.FALSE_CORRUPT.value,
             summary="disarm the false CORRUPT alarm",
-            reasons=tuple(m.evidence[-1] for m in accused),
+            reasons=tuple(m.evidence[-1] for m in alarmed),
             obstacle=obstacle or assessment.dispute,
             loss=NO_LOSS,
             expected_seconds=rates.election_seconds,
@@ -347,7 +356,7 @@ def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
 
 
 def _moved(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the members whose nodes came up with other addresses, and of which the others can be told."""
+    """Return the voters whose address has changed and can be updated in the member list."""
     return [
         member
         for member in assessment.voters
@@ -357,31 +366,31 @@ def _moved(assessment: Assessment) -> list[MemberAssessment]:
 
 def _address_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
     if moved := _moved(assessment):
-        is_held = assessment.is_held
+        has_quorum = assessment.is_held
         yield Candidate(
             way=Way.REPAIR,
             target=Cause.ADDRESS_CHANGED.value,
             summary=f"update the peer URL of {_names(moved)} in the member list",
             reasons=tuple(member.evidence[-1] for member in moved),
-            obstacle="" if is_held else "updating the member list requires quorum",
+            obstacle="" if has_quorum else "updating the member list requires quorum",
             loss=NO_LOSS,
             expected_seconds=rates.election_seconds,
         )
 
 
 def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
-    held_back = _held_back(assessment)
+    needs_repair = _held_back(assessment)
     voters = assessment.voters
-    able = sum(m.verdict.may_vote_again for m in voters)
+    available = sum(m.verdict.may_vote_again for m in voters)
     needed = quorum_size(len(voters))
     obstacle = assessment.blinded
-    if not obstacle and not assessment.is_held and able < needed:
+    if not obstacle and not assessment.is_held and available < needed:
         obstacle = (
-            f"{able} of {count(len(voters), 'voting member')} would be running after the repair, but quorum "
+            f"{available} of {count(len(voters), 'voting member')} would be running after the repair, but quorum "
             f"requires {needed}"
         )
-    for cause in dict.fromkeys(m.cause for m in held_back):
-        members = [m for m in held_back if m.cause is cause]
+    for cause in dict.fromkeys(m.cause for m in needs_repair):
+        members = [m for m in needs_repair if m.cause is cause]
         yield Candidate(
             way=Way.REPAIR,
             target=cause.value,
@@ -395,7 +404,7 @@ def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
 
 
 def _instruction(assessment: Assessment, member: MemberAssessment) -> str:
-    """Return what a person does, with the commands of the platform."""
+    """Return the platform-specific instructions for fixing the member's fault manually."""
     platform = platform_named(assessment.platform)
     launch = member.launch
     facts = {
@@ -403,9 +412,10 @@ def _instruction(assessment: Assessment, member: MemberAssessment) -> str:
         "place": launch.forces_new_cluster if launch else "the etcd flags",
         "directory": member.data.directory if member.data else "DATA_DIR",
     }
-    told = fill_hint(FAULTS[member.cause].by_hand, facts)
-    is_reloaded = member.cause is Cause.FORCES_NEW_CLUSTER and platform.reload
-    return hint(told, "Then reload the settings:", ShellCommand(platform.reload)) if is_reloaded else told
+    instruction = fill_hint(FAULTS[member.cause].by_hand, facts)
+    if member.cause is Cause.FORCES_NEW_CLUSTER and platform.reload:
+        return hint(instruction, "Then reload the settings:", ShellCommand(platform.reload))
+    return instruction
 
 
 def _names(members: Sequence[MemberAssessment]) -> str:
@@ -413,7 +423,7 @@ def _names(members: Sequence[MemberAssessment]) -> str:
 
 
 def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
-    """Add the steps that remove the cause which the candidate names, if any, and start what is down with its data."""
+    """Add the steps that fix the candidate's fault, if any, and start the stopped members that have their data."""
     assessment = plan.assessment
     cause = Cause(candidate.target) if candidate.way is Way.REPAIR else Cause.NONE
     plan.add(steps.Preflight)
@@ -432,22 +442,24 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     added = [m for m in started if m.verdict is MemberVerdict.NEVER_STARTED]
     for member in started:
         if member not in added:
-            why = (
+            start_reason = (
                 "the member's data is intact, and "
                 f"{'the earlier steps fix the cause of the failure' if cause else 'etcd only needs to be started'}"
             )
-            waited_for = "etcd is already running but not responding, so the recovery waits for it"
-            plan.add(steps.StartEtcd, node=member.node, why=waited_for if member.is_silent else why)
-    for before, member in zip((None, *added), added, strict=False):
-        if before is not None:
-            plan.add(steps.AwaitJoined, node=before.node)
+            wait_reason = "etcd is already running but not responding, so the recovery waits for it"
+            plan.add(steps.StartEtcd, node=member.node, why=wait_reason if member.is_silent else start_reason)
+    for previous, member in zip((None, *added), added, strict=False):
+        if previous is not None:
+            plan.add(steps.AwaitJoined, node=previous.node)
         plan.begin_phase()
         joins = joined_members(assessment, member)
         plan.add(
             steps.StartEtcd, node=member.node, joins=joins, why="the member was added to the cluster but never started"
         )
-    runs = (m for m in assessment.voters if m.verdict.answers or m.verdict is MemberVerdict.SAID_INTACT or m in started)
-    serving = [m for m in runs if m.endpoint]
+    running = (
+        m for m in assessment.voters if m.verdict.answers or m.verdict is MemberVerdict.SAID_INTACT or m in started
+    )
+    serving = [m for m in running if m.endpoint]
     await_members(plan, serving, deadline_seconds=_START_DEADLINE_SECONDS)
     make_room_after_start(plan, started, serving, is_made=cause is Cause.NO_SPACE)
     plan.verify(serving)
@@ -462,9 +474,9 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
 def make_room_after_start(
     plan: StepList, started: Sequence[MemberAssessment], serving: Sequence[MemberAssessment], *, is_made: bool = False
 ) -> None:
-    """Add the steps that make room where the data of those that were started, or the cluster, reached its quota.
+    """Add steps that clear the NOSPACE alarm if the cluster or a newly started member has reached its quota.
 
-    `is_made`: the others have room by now.
+    `is_space_freed` means that earlier steps already free space on the members that were running.
     """
     assessment = plan.assessment
     if not _is_full(assessment, started):
@@ -478,21 +490,22 @@ def make_room_after_start(
 def joined_members(
     assessment: Assessment, member: MemberAssessment, *, without: Collection[MemberAssessment] = ()
 ) -> dict[str, tuple[str, ...]]:
-    """Return what a member that joins is started with: every listed member's peer URLs by name, its own by its launch.
+    """Return the `--initial-cluster` entries for a joining member, as a mapping from member name to peer URLs.
 
-    `without` are those that have left the list by then.
+    The member's own entry comes from its startup settings. `without` lists the members that are removed before it
+    joins.
 
-    etcd compares the URLs alone and takes two entries of one name for one member, so each has a name of its own here
-    (server/etcdserver/api/membership, ValidateClusterAndAssignIDs).
+    Duplicate names get a suffix, because etcd treats entries with the same name as one member. This is safe, because
+    etcd validates only the URLs (server/etcdserver/api/membership, ValidateClusterAndAssignIDs).
     """
-    own_name = member.launched_name
-    own = member.launch.peer_urls if member.launch is not None and member.launch.peer_urls else member.peer_urls
+    joining_name = member.launched_name
+    peer_urls = member.launch.peer_urls if member.launch is not None and member.launch.peer_urls else member.peer_urls
     others = {
-        m.name if m.name != own_name else f"{m.name}-{id_text(m.id)}": m.peer_urls
+        m.name if m.name != joining_name else f"{m.name}-{id_text(m.id)}": m.peer_urls
         for m in assessment.members
         if m.id is not None and m.name != member.name and m not in without
     }
-    return others | {own_name: own}
+    return others | {joining_name: peer_urls}
 
 
 def await_members(
@@ -502,7 +515,7 @@ def await_members(
     added: Sequence[MemberAssessment] = (),
     deadline_seconds: float,
 ) -> None:
-    """Add the step that waits for these members. Those that were `added` have new ids."""
+    """Add a step that waits for the members. The IDs of `added` members are new, so they are not checked."""
     cluster_id = plan.assessment.cluster_id
     plan.add(
         steps.AwaitCluster,

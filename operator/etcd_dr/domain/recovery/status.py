@@ -1,10 +1,12 @@
-"""How far a recovery is, told from its journal and the cluster's lock.
+"""Derive the progress of a recovery from its journal and the cluster's recovery lock.
 
-`RecoveryStatus` is for people who ask, with each step and what may be done next. `WatchedRecovery` is for a process
-that does not run it and looks again and again:
-- `failed` lasts until the recovery is resumed or aborted: entries of other steps, which ended later, change nothing.
-- A lock whose recovery never began, or is over, keeps every other recovery out for nothing: `locked`.
-- Whether something takes too long is judged by the reader of `changed_at`; there is no clock here.
+`RecoveryStatus` is the detailed view for users. `MonitoredRecovery` is the summary for a process that polls a recovery
+without running it:
+
+- The state stays `failed` until the recovery is resumed or aborted, even if parallel steps finish later.
+- The state is `locked` if a recovery holds the lock but never started or is already over. Such a lock needlessly blocks
+  other recoveries.
+- This module does not read the clock. Callers use `changed_at` to detect a stalled recovery.
 """
 
 from __future__ import annotations
@@ -25,7 +27,11 @@ _NEW_RUN = (EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.ABORTING)
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """One step: `done`, `open` (begun and not ended), `failed`, `undone` or `to-do`. `detail` is of its last entry."""
+    """The progress of one plan step.
+
+    `state` is `done`, `open` (started but not finished), `failed`, `undone` or `to-do`. `detail` comes from the step's
+    last journal entry.
+    """
 
     id: str
     title: str
@@ -34,13 +40,16 @@ class StepStatus:
     seconds: float | None = None
     detail: str = ""
     instruction: str = ""
-    """What the user must do, if this is a manual step."""
+    """The instruction for the user, if this is a manual step."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryStatus:
-    """`lag`: entries that the store lacks. `lock`: who holds the cluster's lock, for this recovery or another one.
-    `commands` are what may be done next, most likely first."""
+    """The detailed progress of a recovery.
+
+    `lag` is the number of journal entries that are missing from the store. `lock` is the cluster's recovery lock, which
+    may belong to another recovery. `commands` lists the possible next commands, most likely first.
+    """
 
     recovery_id: str
     cluster: str
@@ -85,33 +94,38 @@ class RecoveryStatus:
 
 
 def _steps(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgress) -> tuple[StepStatus, ...]:
-    last = {entry.step: entry for entry in entries if entry.step}
-    found = []
+    last_entries = {entry.step: entry for entry in entries if entry.step}
+    statuses = []
     for step in plan.steps:
-        entry = last.get(step.id)
+        entry = last_entries.get(step.id)
         instruction = step.instruction if isinstance(step, ByHand) else ""
         if entry is None:
-            found.append(StepStatus(step.id, step.title, step.node, "to-do", instruction=instruction))
+            statuses.append(StepStatus(step.id, step.title, step.node, "to-do", instruction=instruction))
             continue
-        is_ended = entry.kind in (EntryKind.FAILED, EntryKind.UNDONE)
-        state = "done" if step.id in progress.done else entry.kind.value if is_ended else "open"
-        found.append(StepStatus(step.id, step.title, step.node, state, entry.seconds, entry.detail, instruction))
-    return tuple(found)
+        if step.id in progress.done:
+            state = "done"
+        elif entry.kind in (EntryKind.FAILED, EntryKind.UNDONE):
+            state = entry.kind.value
+        else:
+            state = "open"
+        statuses.append(StepStatus(step.id, step.title, step.node, state, entry.seconds, entry.detail, instruction))
+    return tuple(statuses)
 
 
 def _commands(recovery_id: str, state: RecoveryState) -> tuple[str, ...]:
-    resume, abort = (f"etcd-dr recover {verb} {recovery_id}" for verb in ("resume", "abort"))
+    resume = f"etcd-dr recover resume {recovery_id}"
+    abort = f"etcd-dr recover abort {recovery_id}"
     if state in (RecoveryState.NEW, RecoveryState.UNDER_WAY):
         return (resume, abort)
     return (abort,) if state is RecoveryState.ABORTING else ()
 
 
 class WatchedState(StrEnum):
-    """Its state, as far as it can be seen from outside."""
+    """The state of a recovery as observed by another process."""
 
     RUNNING = "running"
     STOPPED = "stopped"
-    """Waits for a person, or was interrupted."""
+    """The recovery is waiting for the user or was interrupted."""
     FAILED = "failed"
     ABORTING = "aborting"
     FINISHED = "finished"
@@ -126,8 +140,12 @@ class WatchedState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class WatchedRecovery:
-    """`changed_at`: when its journal was last written to, or its lock taken. `step` and `detail` are of what failed,
-    otherwise of the last entry; `goes_back`: it is being aborted, so that it can only be aborted further."""
+    """A summary of a recovery for monitoring.
+
+    `changed_at` is the time of the last journal entry, or the time when the lock was acquired. `step` and `detail`
+    describe the current failure, or the last entry if nothing has failed. If `is_aborting` is true, the recovery can no
+    longer be resumed.
+    """
 
     recovery_id: str
     state: WatchedState
@@ -140,28 +158,31 @@ class WatchedRecovery:
 
     @property
     def summary(self) -> str:
-        """Its state in one line, lowercase without a full stop."""
+        """A one-line description of the state, in lowercase and without a final period."""
         by = f" (started by {self.by})" if self.by else ""
-        named = f"recovery {self.recovery_id}{by}" if self.recovery_id else "a recovery with an unknown ID"
-        under_way = (
-            " "
-            f"{'is being aborted' if self.goes_back else 'is in progress'}{f' at step {self.step}' if self.step else ''}"
-        )
-        told = {
-            WatchedState.FAILED: f" failed at step {self.step}: {self.detail}",
-            WatchedState.STOPPED: f" has stopped: {self.detail}",
-            WatchedState.LOCKED: " holds the recovery lock but is not running",
-            WatchedState.DAMAGED: f" cannot be read: {self.detail}",
-            WatchedState.RUNNING: under_way,
-            WatchedState.ABORTING: under_way,
+        subject = f"recovery {self.recovery_id}{by}" if self.recovery_id else "a recovery with an unknown ID"
+        activity = "is being aborted" if self.goes_back else "is in progress"
+        if self.step:
+            activity += f" at step {self.step}"
+        descriptions = {
+            WatchedState.FAILED: f"failed at step {self.step}: {self.detail}",
+            WatchedState.STOPPED: f"has stopped: {self.detail}",
+            WatchedState.LOCKED: "holds the recovery lock but is not running",
+            WatchedState.DAMAGED: f"cannot be read: {self.detail}",
+            WatchedState.RUNNING: activity,
+            WatchedState.ABORTING: activity,
+            WatchedState.FINISHED: "has finished",
+            WatchedState.ABORTED: "was aborted",
         }
-        return named + told.get(self.state, " has finished" if self.state is WatchedState.FINISHED else " was aborted")
+        return f"{subject} {descriptions[self.state]}"
 
     @property
     def next_step(self) -> str:
-        """What to do about it, with commands; empty where it is over."""
-        status, resume, abort = (f"etcd-dr recover {verb} {self.recovery_id}" for verb in ("status", "resume", "abort"))
-        go_on = (
+        """A hint with the commands to run next, or an empty string if the recovery is over."""
+        status = f"etcd-dr recover status {self.recovery_id}"
+        resume = f"etcd-dr recover resume {self.recovery_id}"
+        abort = f"etcd-dr recover abort {self.recovery_id}"
+        continue_hint = (
             hint("Finish aborting the recovery:", ShellCommand(abort))
             if self.goes_back
             else hint(
@@ -171,21 +192,24 @@ class WatchedRecovery:
                 ShellCommand(abort),
             )
         )
-        told = {
+        hints = {
             WatchedState.DAMAGED: hint("Check the recovery's records:", ShellCommand(status.rstrip())).rstrip(),
             WatchedState.LOCKED: hint(
                 "Release the lock:", ShellCommand(f"{resume} --take-over" if self.begun_at else abort)
             ),
             WatchedState.RUNNING: hint("Check the progress:", ShellCommand(status)),
             WatchedState.ABORTING: hint("Check the progress:", ShellCommand(status)),
-            WatchedState.FAILED: go_on,
-            WatchedState.STOPPED: go_on,
+            WatchedState.FAILED: continue_hint,
+            WatchedState.STOPPED: continue_hint,
         }
-        return told.get(self.state, "")
+        return hints.get(self.state, "")
 
     @classmethod
     def of(cls, entries: Sequence[JournalEntry], *, lock: RecoveryLock | None) -> WatchedRecovery:
-        """Return where a recovery stands; `entries`, at least one, are in order, `lock` is its own, None: not held."""
+        """Summarize a recovery from its journal entries, which must be in order and not empty.
+
+        `lock` is None if this recovery does not hold the lock.
+        """
         progress = JournalProgress.of(entries)
         last = entries[-1]
         failure = _open_failure(entries)
@@ -221,15 +245,15 @@ def _state(progress: JournalProgress, last: JournalEntry, *, has_failed: bool, i
 
 
 def _open_failure(entries: Sequence[JournalEntry]) -> JournalEntry | None:
-    """Return the last failure after which the recovery was not resumed or aborted, nor the step tried again."""
-    tried: set[str] = set()
+    """Return the last failure that was not followed by a resume, an abort or a retry of the step, or None."""
+    later_steps: set[str] = set()
     for entry in reversed(entries):
         if entry.kind in _NEW_RUN:
             return None
-        if entry.kind is EntryKind.FAILED and entry.step not in tried:
+        if entry.kind is EntryKind.FAILED and entry.step not in later_steps:
             return entry
         if entry.step and entry.kind is not EntryKind.STOPPED:
-            tried.add(entry.step)
+            later_steps.add(entry.step)
     return None
 
 

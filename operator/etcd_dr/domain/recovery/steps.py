@@ -1,11 +1,11 @@
-"""Every kind of step that a plan can have: what to do, to which node, why, how it is checked, and how it is undone.
+"""The step types of a recovery plan.
 
-- Everything a step needs is in it or in the plan; nothing is decided while it is carried out. Paths on nodes follow
-  from the recovery's id (`plan.aside_name`), so that a second run finds what a first one left.
-- Every step can be carried out again after it was interrupted at any point: it looks before it acts.
-- Steps of one `phase` touch different things and may be carried out at the same time; phases go in order.
-- Kinds and fields are a stored format: plans that were made earlier must open. The texts of a class are those of new
-  steps; a plan keeps the texts that were confirmed.
+- A step and its plan contain all inputs, so no decisions are made during execution. Paths on the nodes are derived from
+  the recovery ID (`aside_suffix`), so a resumed run finds the files of the previous run.
+- Every step checks the current state before it acts, so it can be retried after an interruption at any point.
+- Phases run in order. The steps within a phase are independent and may run in parallel.
+- Step kinds and fields are part of the stored format, so existing plans must remain readable. The default texts of a
+  class apply only to new steps. A stored plan keeps the texts that the user confirmed.
 """
 
 from __future__ import annotations
@@ -21,30 +21,31 @@ from etcd_dr.domain.text import count
 _OF_ONE_KIND = Field(default=None, exclude_if=lambda value: value is None)
 _FITS_LOGIN = Field(
     default=False,
-    exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
+    exclude_if=lambda value: not value,  # Preserves the digests of plans from earlier releases.
     description="if true, the etcd user's password in the downloaded data is replaced with the password from the "
     "configuration",
 )
 
 
 class PlanStep(BaseModel):
-    """What all steps have in common.
+    """Base class for the steps of a recovery plan.
 
-    `title`, `why`, `check` and `undo` are for people; `undo` empty: there is nothing to undo. In the texts of a class
-    `{node}` stands for the field of that name (see `text_values`).
+    `title`, `why`, `check` and `undo` are shown to the user. `undo` is empty if there is nothing to undo. Their
+    defaults may contain placeholders such as `{node}`, which are filled in from `placeholder_values`.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     shares_phase: ClassVar[bool] = False
-    """Whether it is carried out beside others, most often the same on other nodes; else it opens a phase of its own."""
+    """Whether the step runs in parallel with the other steps of the current phase instead of starting a new phase."""
     named_after: ClassVar[str] = "node"
-    """The field whose value ends its id."""
+    """The name of the field whose value is appended to the step ID."""
     of_etcd: ClassVar[tuple[str, ...]] = ()
+    """The fields that only the etcd variant uses, if the step has variants for the etcd API and the Talos API."""
     of_talos: ClassVar[tuple[str, ...]] = ()
-    """Where a class has two kinds, one for etcd's own API and one for Talos': the fields that only one of them has."""
+    """The fields that only the Talos variant uses."""
     talos_texts: ClassVar[Mapping[str, str]] = {}
-    """The texts of the second kind, where they differ."""
+    """Overrides of the default texts for the Talos variant."""
     if TYPE_CHECKING:
         kind: str
 
@@ -63,25 +64,27 @@ class PlanStep(BaseModel):
         return self.kind.startswith("talos-")
 
     def text_values(self) -> dict[str, Any]:
-        """Return what stands for the names in braces: the fields, and what a class adds."""
+        """Return the values for the placeholders in the step's default texts."""
         return {name: ", ".join(value) if isinstance(value, tuple) else value for name, value in self}
 
     def with_texts(self) -> Self:
-        """Return the step with its class's texts filled in. Texts that it was made with stay as they are."""
+        """Return a copy with the placeholders in the default texts filled in. Explicitly set texts are unchanged."""
         values = self.text_values()
-        own = self.talos_texts if self.is_for_talos else {}
+        overrides = self.talos_texts if self.is_for_talos else {}
         names = {"title", "why", "check", "undo"} - self.model_fields_set
-        return self.model_copy(update={name: own.get(name, getattr(self, name)).format_map(values) for name in names})
+        return self.model_copy(
+            update={name: overrides.get(name, getattr(self, name)).format_map(values) for name in names}
+        )
 
 
 class NodeStep(PlanStep):
-    """A step on one node, which is carried out beside the same on others."""
+    """A step that applies to one node and may run in parallel with steps on other nodes."""
 
     shares_phase = True
 
 
 class Preflight(PlanStep):
-    """Look again: rights, tools, room, and that the plan's facts still hold. Changes nothing."""
+    """Check permissions, tools and disk space, and that the plan is still current. This step is read-only."""
 
     kind: Literal["preflight"] = "preflight"
     title: str = "run preflight checks"
@@ -96,9 +99,10 @@ class Preflight(PlanStep):
 
 
 class FetchSnapshot(PlanStep):
-    """Bring the snapshot here once, decrypted, and verify it: digests, trailer, structure, HashKV.
+    """Download and decrypt the snapshot, then verify its digests, trailer, structure and HashKV.
 
-    With a `moment`, the changes up to there are put behind it; the hash is known then, and not before.
+    If `moment` is set, the change log is replayed up to that restore point. In that case, the hash is known only after
+    the replay.
     """
 
     kind: Literal["fetch-snapshot"] = "fetch-snapshot"
@@ -109,12 +113,15 @@ class FetchSnapshot(PlanStep):
         "recorded hash"
     )
     snapshot_id: str
-    moment: LogMoment | None = Field(default=None, exclude_if=lambda found: found is None)
+    moment: LogMoment | None = Field(default=None, exclude_if=lambda value: value is None)
     fits_login: bool = _FITS_LOGIN
 
 
 class FetchSurvivor(PlanStep):
-    """Take a survivor's data here and prove it: over its API while it runs, else its database file from its node."""
+    """Download and verify a surviving member's data.
+
+    If the member is running, the data is read through its API. Otherwise, the database file is copied from its node.
+    """
 
     named_after = "member"
     kind: Literal["fetch-survivor"] = "fetch-survivor"
@@ -151,12 +158,12 @@ class BuildData(NodeStep):
             if self.bump_revision
             else "The revision is not bumped (--no-bump)"
         )
-        with_token = " with a new cluster token" if self.token else ""  # Talos restores without one
+        with_token = " with a new cluster token" if self.token else ""  # Talos restores without a token.
         return super().text_values() | {"change": change, "with_token": with_token}
 
 
 class FenceWriters(NodeStep):
-    """Stop what writes to etcd on this node, so that no client reads old state from a half-made cluster."""
+    """Stop the etcd clients on a node, so that they cannot read stale data from a partially recovered cluster."""
 
     kind: Literal["fence-writers"] = "fence-writers"
     title: str = "stop the etcd clients on {node}"
@@ -181,7 +188,7 @@ class StopEtcd(NodeStep):
 
 
 class CopyData(NodeStep):
-    """Copy this node's data directory off the node, before anything on it is touched."""
+    """Back up a node's data directory to this machine before the recovery modifies it."""
 
     kind: Literal["copy-data"] = "copy-data"
     title: str = "copy the data directory of {node} to this machine"
@@ -207,7 +214,7 @@ class PlaceData(NodeStep):
 
 
 class PutCompanions(NodeStep):
-    """Put files of the snapshot's companions back where they are missing; an existing file is never replaced."""
+    """Restore the companion files that are missing on a node. Existing files are never overwritten."""
 
     kind: Literal["put-companions"] = "put-companions"
     title: str = "restore {files} on {node}"
@@ -220,7 +227,10 @@ class PutCompanions(NodeStep):
 
 
 class ReplaceFiles(NodeStep):
-    """Put companions of a snapshot in the place of a node's own files, which a person asked for. `files`: companions by path."""
+    """Replace files on a node with the snapshot's companion files, as requested with `--put-back`.
+
+    `files` maps each path on the node to the companion file that replaces it.
+    """
 
     kind: Literal["replace-files"] = "replace-files"
     title: str = "replace {names} on {node} with the snapshot's version"
@@ -239,7 +249,7 @@ class ReplaceFiles(NodeStep):
 
 
 class ReserveVolume(PlanStep):
-    """Keep a Released volume for a claim that a set will make: one that is gone."""
+    """Reserve a Released volume for a deleted PVC that the StatefulSet will recreate."""
 
     shares_phase: ClassVar[bool] = True
     named_after = "volume"
@@ -254,7 +264,10 @@ class ReserveVolume(PlanStep):
 
 
 class BindVolume(NodeStep):
-    """Reserve a Released volume, and make its claim anew on it. `instead_of` is the one that the claim has, if any."""
+    """Reserve a Released volume and recreate its PVC so that the PVC binds to it.
+
+    `instead_of` is the volume that is currently bound to the PVC, if any.
+    """
 
     named_after = "volume"
     kind: Literal["bind-volume"] = "bind-volume"
@@ -274,7 +287,11 @@ class BindVolume(NodeStep):
 
 
 class CheckVolumes(PlanStep):
-    """Look at the data of `volumes`, by node. What no member that has kept its data tells is None, or empty."""
+    """Check the data on the reattached volumes before etcd starts.
+
+    `volumes` maps each node to its volume names. `cluster_id` and `member_ids` come from a member that still has its
+    data. They are unset if there is no such member.
+    """
 
     kind: Literal["check-volumes"] = "check-volumes"
     title: str = "inspect the data on the volumes"
@@ -309,7 +326,10 @@ class GiveUpVolumes(PlanStep):
 
 
 class StartEtcd(NodeStep):
-    """Start etcd. With `joins`, as a member that joins these (name to peer URLs)."""
+    """Start etcd on a node.
+
+    If `joins` is set, the member joins an existing cluster. `joins` maps the member names to their peer URLs.
+    """
 
     kind: Literal["start-etcd"] = "start-etcd"
     title: str = "start etcd on {node}{role}"
@@ -322,7 +342,7 @@ class StartEtcd(NodeStep):
 
 
 class AwaitJoined(PlanStep):
-    """Wait until an etcd that was started to join has found the others; it may not serve yet, for want of a quorum."""
+    """Wait until a new member has joined the cluster. The cluster may still lack quorum afterward."""
 
     kind: Literal["await-joined"] = "await-joined"
     title: str = "wait for {node} to join the cluster"
@@ -331,38 +351,39 @@ class AwaitJoined(PlanStep):
 
 
 class MemberStep(PlanStep):
-    """A step on the members of a cluster that runs, which is the same on every platform.
+    """Base class for platform-independent steps that operate on the members of a running cluster.
 
-    Members are reached by etcd's own API, or where a node is driven over a machine API (Talos) through that. Most of
-    these steps have a kind for each, and `StepList` takes the one that fits.
+    Members are reached through the etcd API or, on Talos, through the machine API. Most subclasses have one `kind` for
+    each API, and `StepList` selects the kind for the platform.
     """
 
     @property
     def through_nodes(self) -> bool:
-        """Whether members are reached through Talos' machine API."""
+        """Whether the step reaches the members through the Talos machine API."""
         return self.is_for_talos
 
     @property
     def places(self) -> tuple[str, ...]:
-        """Where members are reached: endpoints, or names of nodes where `through_nodes`. Empty: any that is configured."""
+        """The etcd endpoints to contact, or the node names if the step uses the Talos machine API.
+
+        An empty tuple means that any configured member can be used.
+        """
         return ()
 
     @model_validator(mode="after")
     def _has_the_fields_of_its_kind(self) -> Self:
-        wanted, others = (self.of_talos, self.of_etcd) if self.is_for_talos else (self.of_etcd, self.of_talos)
-        if any(getattr(self, name) is None for name in wanted) or any(
-            getattr(self, name) is not None for name in others
-        ):
+        required = self.of_talos if self.is_for_talos else self.of_etcd
+        forbidden = self.of_etcd if self.is_for_talos else self.of_talos
+        lacks_required = any(getattr(self, name) is None for name in required)
+        if lacks_required or any(getattr(self, name) is not None for name in forbidden):
             raise ValueError(
-                f"invalid fields for a {self.kind} step (required: {', '.join(wanted) or 'none'}; not allowed: "
-                f"{', '.join(others) or 'none'})"
+                f"invalid fields for a {self.kind} step (required: {', '.join(required) or 'none'}; not allowed: "
+                f"{', '.join(forbidden) or 'none'})"
             )
         return self
 
 
 class RemoveMember(MemberStep):
-    """Remove a member by its id."""
-
     named_after = "member"
     of_talos = ("via",)
     title: str = "remove member {member} ({member_id}) from the cluster"
@@ -417,15 +438,18 @@ class PromoteLearner(MemberStep):
 
 
 class MembersWait(MemberStep):
-    """Wait until members serve and vote. `may_be_absent` are the ids or names of listed members that this plan does not bring
-    back: they may be silent, or learners."""
+    """Base class for steps that wait until members serve requests and vote.
+
+    `may_be_absent` lists the IDs or names of the members that this plan does not recover. These members are allowed to
+    be unreachable or to remain learners.
+    """
 
     may_be_absent: tuple[str, ...] = ()
     deadline_seconds: float
 
 
 class AwaitCluster(MembersWait):
-    """Every member serves, with the expected ids, one leader, and all of them voters."""
+    """Wait until all members are running as voters, have the expected IDs and agree on a leader."""
 
     kind: Literal["await-cluster"] = "await-cluster"
     title: str = "wait for the members to become ready"
@@ -447,7 +471,7 @@ class AwaitCluster(MembersWait):
 
 
 class TalosAwaitMembers(MembersWait):
-    """Follow the nodes as they join: one learner at a time, promoted by Talos itself."""
+    """Wait for the nodes to join the cluster. Talos adds and promotes them one learner at a time."""
 
     kind: Literal["talos-await-members"] = "talos-await-members"
     title: str = "wait for {nodes} to join the cluster"
@@ -462,7 +486,7 @@ class TalosAwaitMembers(MembersWait):
 
 
 class CompactHistory(MemberStep):
-    """Compact the history of keys. Only etcd's own API has such a call, which may be configured beside Talos."""
+    """Compact the keyspace. This step uses the etcd API even on Talos, because the Talos API cannot compact."""
 
     kind: Literal["compact-history", "talos-compact"] = "compact-history"
     title: str = "compact the keyspace up to the current revision"
@@ -488,7 +512,10 @@ class CompactHistory(MemberStep):
 
 
 class DefragmentMember(MemberStep):
-    """Rewrite a member's database; it answers nothing meanwhile. Talos needs os:operator or os:admin for it."""
+    """Defragment a member's database.
+
+    The member does not respond during defragmentation. On Talos, this step requires the os:operator or os:admin role.
+    """
 
     named_after = "member"
     of_etcd = ("endpoint",)
@@ -509,9 +536,9 @@ class DefragmentMember(MemberStep):
 
 
 class DisarmAlarms(MemberStep):
-    """Disarm alarms that came with the data (they survive a restore), or whose cause is gone.
+    """Disarm alarms that were restored with the data or whose cause has been fixed.
 
-    Talos' call knows no single alarm: one of another kind that is raised by then stops it.
+    Talos can only disarm all alarms at once, so the step fails on Talos if an alarm of another type is active.
     """
 
     of_etcd = ("alarms",)
@@ -542,7 +569,7 @@ class DisarmAlarms(MemberStep):
 
 
 class VerifyCluster(MemberStep):
-    """Compare the members with one another and with the prediction, as far as they let us see."""
+    """Check that the members agree with each other and match the plan, as far as their API allows."""
 
     of_etcd = ("endpoints",)
     of_talos = ("nodes",)
@@ -569,7 +596,11 @@ class VerifyCluster(MemberStep):
 
 
 class TalosPreflight(PlanStep):
-    """Look again: every node answers with os:admin, is no init machine and no worker, has its time and its room."""
+    """Check that every Talos node is ready for the recovery.
+
+    Each node must accept the os:admin role, have the machine type `controlplane`, and have a synchronized clock and
+    enough disk space.
+    """
 
     kind: Literal["talos-preflight"] = "talos-preflight"
     title: str = "run preflight checks"
@@ -589,7 +620,7 @@ class TalosPreflight(PlanStep):
 
 
 class TalosCopyData(NodeStep):
-    """Copy what lies in /var/lib/etcd off the node, file by file, and examine the database."""
+    """Copy each file in /var/lib/etcd from a node to this machine, and inspect the database."""
 
     kind: Literal["talos-copy-data"] = "talos-copy-data"
     title: str = "copy /var/lib/etcd from {node} to this machine"
@@ -601,7 +632,10 @@ class TalosCopyData(NodeStep):
 
 
 class TalosWipe(NodeStep):
-    """Reset exactly these partitions, never gracefully and never the whole disk, and wait for the node's next boot."""
+    """Wipe the partitions in `labels` and wait for the node to reboot.
+
+    The step never requests a graceful reset and never wipes the entire disk.
+    """
 
     kind: Literal["talos-wipe"] = "talos-wipe"
     title: str = "wipe {labels} on {node} and reboot the node"
@@ -628,9 +662,10 @@ class TalosAwaitReady(PlanStep):
 
 
 class TalosBootstrap(PlanStep):
-    """Upload the prepared snapshot, call Bootstrap on this one node right after it, and follow etcd until it is healthy.
+    """Upload the prepared snapshot to one node, bootstrap that node immediately, and wait until etcd is healthy.
 
-    `others` are the nodes whose data directories must be empty: an unwiped one may have the ids of the new cluster.
+    The data directories on the nodes in `others` must be empty, because old data may have the same IDs as the new
+    cluster.
     """
 
     kind: Literal["talos-bootstrap"] = "talos-bootstrap"
@@ -656,10 +691,11 @@ class TalosReboot(NodeStep):
 
 
 class RestartKubelet(NodeStep):
-    """Let a kubelet forget the old state. A kube-apiserver has none of it, because the recovery started it anew.
+    """Restart a kubelet to clear its cached state.
 
-    A kubelet also starts late what ended again and again without etcd, and asks an API that was away for news every
-    30 s only.
+    The restart also resets two delays: the backoff for containers that kept crashing without etcd, and the 30 s
+    interval between attempts to reconnect to the API server. kube-apiserver has no stale cache, because the recovery
+    has already restarted it.
     """
 
     kind: Literal["restart-kubelet"] = "restart-kubelet"
@@ -669,9 +705,10 @@ class RestartKubelet(NodeStep):
 
 
 class RemoveAddresses(PlanStep):
-    """Remove addresses of API servers that no lease removes, while none runs: they find one another by these.
+    """Delete stale API server addresses that have no lease and would therefore never expire.
 
-    `keys` are theirs in etcd; one that was written since stays.
+    API servers use these addresses to discover each other, so this step runs while they are all stopped. `keys` lists
+    the etcd keys of the addresses. A key is skipped if it has been updated in the meantime.
     """
 
     kind: Literal["remove-addresses"] = "remove-addresses"
@@ -686,9 +723,10 @@ class RemoveAddresses(PlanStep):
 
 
 class StartAhead(PlanStep):
-    """Start what was stopped on one node, and try out a pod there, before the others start.
+    """Start the control plane on one node before the others, and run a test pod.
 
-    Whatever becomes of it, the recovery goes on when the time is over: the steps that follow do and judge all of this.
+    The recovery continues after the deadline regardless of the result, because later steps repeat these actions and
+    checks.
     """
 
     kind: Literal["start-ahead"] = "start-ahead"
@@ -705,10 +743,10 @@ class StartAhead(PlanStep):
 
 
 class AwaitApiServer(NodeStep):
-    """Wait until this node's own kube-apiserver is ready, and end the leases of leaders that this recovery stopped.
+    """Wait until the node's kube-apiserver is ready, then expire the leader leases of the stopped components.
 
-    kube-scheduler and kube-controller-manager stop and start with the writers. Their leases came with the data, and
-    kept anybody else from leading for another 15 s.
+    The recovery restarts kube-scheduler and kube-controller-manager along with the etcd clients. Their old leases are
+    part of the restored data and would delay leader election by 15 s.
     """
 
     kind: Literal["await-api-server"] = "await-api-server"
@@ -719,7 +757,7 @@ class AwaitApiServer(NodeStep):
 
 
 class VerifyKubernetes(PlanStep):
-    """See that a new object is acted upon. The kube-apiserver of the first of `nodes` that can be asked is asked."""
+    """Verify that Kubernetes can run a test pod, using the first reachable API server on `nodes`."""
 
     shares_phase: ClassVar[bool] = True
     kind: Literal["verify-kubernetes"] = "verify-kubernetes"
@@ -731,7 +769,7 @@ class VerifyKubernetes(PlanStep):
 
 
 class AwaitNodes(PlanStep):
-    """Wait for every node with a kube-apiserver. `nodes` are asked as by VerifyKubernetes."""
+    """Wait until all control-plane nodes are ready, using the first reachable API server on `nodes`."""
 
     kind: Literal["await-nodes"] = "await-nodes"
     title: str = "wait for the control-plane nodes to become ready"
@@ -759,17 +797,17 @@ class TakeSnapshot(PlanStep):
     check: str = "the snapshot is committed to the store and passes verification"
     cluster_id: str = Field(
         default="",
-        exclude_if=lambda found: not found,
+        exclude_if=lambda value: not value,
         description="for a safety snapshot, the ID of the old cluster; otherwise empty",
     )
 
 
 class ByHand(PlanStep):
-    """Something only a person can do: the node cannot be driven from here, or it takes a decision.
+    """A step that the user must perform, because etcd-dr cannot control the node or a decision is required.
 
-    `instruction` is a hint whose first sentence names the task. Earlier releases stored one line, `TASK: COMMAND`. The
-    run shows it and waits until a person says that it is done; without a terminal it stops here, and `recover resume`
-    continues after it.
+    `instruction` is a hint whose first sentence states the task. Plans from earlier releases use the single-line format
+    `TASK: COMMAND`. The recovery shows the instruction and waits for confirmation. Without a terminal, the recovery
+    stops at this step, and `recover resume` continues with the next step.
     """
 
     kind: Literal["by-hand"] = "by-hand"
@@ -796,4 +834,4 @@ Step = Annotated[
     _Sources | _Nodes | _Volumes | _Cluster | _Members | _FilesAndStore | _Talos | _Kubernetes | ByHand,
     Field(discriminator="kind"),
 ]
-"""Every kind of step that a plan can have."""
+"""The union of all step types, discriminated by `kind`."""

@@ -1,13 +1,15 @@
-"""What is different on Talos: nodes are driven through the machine API, without a shell.
+"""Recovery candidates and plan steps for Talos, whose nodes have a machine API but no shell.
 
-- A node is rebooted rather than its etcd started, wiped rather than its data set aside. For a new cluster one node is
-  bootstrapped with a snapshot, and the others join by themselves.
-- A wipe cannot be taken back: all data is copied off the nodes before, and a cluster that serves is never wiped.
-- Machines of type `init` are refused: Talos ignores a recovery there and makes an empty cluster. Workers have no etcd.
-- Ids follow from peer URLs alone (Talos restores with an empty token), so no member's data may be left anywhere: a node
-  that cannot be looked at stands against a new cluster until a person says that it is lost.
-- Nodes whose member lists differ may be two clusters. Then no node is wiped, and a person decides.
-- Talos in a container can neither wipe nor reboot it (its guide for Docker, "Caveats"). What does for either is told.
+- Starting etcd requires a reboot, and data is wiped instead of moved aside. To create a cluster, one node is
+  bootstrapped from a snapshot, and the other nodes join automatically.
+- A wipe cannot be undone, so all data is first copied from the nodes. A cluster that has quorum is never wiped.
+- Machines of type `init` are rejected, because Talos would ignore the snapshot and bootstrap an empty cluster. Workers
+  are rejected because they do not run etcd.
+- Talos restores with an empty token, so IDs depend only on the peer URLs, and no old member data may remain. A node
+  that cannot be inspected blocks a new cluster until the user declares it lost.
+- Nodes with different member lists may belong to two clusters. In that case, no node is wiped, and the user decides.
+- Talos in a container cannot wipe or reboot its node (Talos Docker guide, "Caveats"), so the user gets equivalent
+  manual steps.
 """
 
 from __future__ import annotations
@@ -56,9 +58,9 @@ from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.errors import NothingPossible
 from etcd_dr.hints import ShellCommand, hint
 
-_JOIN_SECONDS = 720.0  # ten minutes in which Talos promotes, and what comes before; one was seen to take 135 s
+_JOIN_SECONDS = 720.0  # Covers startup plus the 10 minutes that Talos allows for promotion. One join took 135 s.
 _READY_SECONDS = 1200.0
-_RESTORE_SECONDS = 1200.0  # pulling the image after a wipe, restoring, and etcd's own start
+_RESTORE_SECONDS = 1200.0  # Covers the image pull after a wipe, the restore and etcd startup.
 _RESTORE_SECONDS_PER_GIB = 600.0
 _GIB = 1 << 30
 _NO_COMPACTION = (
@@ -78,29 +80,29 @@ TOKEN = ""
 
 
 def options_without_new_cluster(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
-    """Yield the options that keep the cluster: leave it alone, reboot, disarm an alarm, replace a member."""
-    left = nothing(assessment)
-    forced = _forced_boots(assessment.members)
-    is_held = assessment.is_held
-    yield left.model_copy(update={"obstacle": forced}) if forced and is_held else left
+    """Yield the candidates that keep the existing cluster: do nothing, reboot, disarm an alarm or replace a member."""
+    no_action = nothing(assessment)
+    obstacle = _forced_boots(assessment.members)
+    if obstacle and assessment.is_held:
+        no_action = no_action.model_copy(update={"obstacle": obstacle})
+    yield no_action
     yield _start(assessment)
     yield from _repairs(assessment)
     yield from _replacements(assessment, options)
 
 
 def _rebooted(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the members whose node is rebooted to start them: down, with their data, and seen."""
     return [m for m in assessment.members if m.verdict is MemberVerdict.DOWN and m.node]
 
 
 def _start(assessment: Assessment) -> Candidate:
     members = _rebooted(assessment)
-    able = [m for m in assessment.voters if m.verdict.answers or m in members]
-    returns = bool(assessment.voters) and len(able) >= quorum_size(len(assessment.voters))
+    available = [m for m in assessment.voters if m.verdict.answers or m in members]
+    regains_quorum = bool(assessment.voters) and len(available) >= quorum_size(len(assessment.voters))
     obstacle = assessment.two_clusters or _forced_boots(members)
     if not members:
         obstacle = obstacle or "no stopped member with usable data was found on the reachable nodes"
-    elif not assessment.is_held and not returns:
+    elif not assessment.is_held and not regains_quorum:
         obstacle = obstacle or f"rebooting would not restore quorum; {assessment.reason}"
     terms = Terms(obstacle) + _cannot_reboot(members)
     nodes = ", ".join(m.node for m in members)
@@ -119,26 +121,26 @@ def _start(assessment: Assessment) -> Candidate:
 
 
 def _repairs(assessment: Assessment) -> Iterator[Candidate]:
-    """Yield one option for each alarm that can be disarmed; one with its obstacle where there is none."""
+    """Yield a candidate for each alarm that can be disarmed, or a single blocked candidate if there are none."""
     kinds = assessment.alarms
-    several = (
+    multiple_alarms = (
         f"Talos can only disarm all alarms at once, and several are active ({', '.join(kinds)})"
         if len(kinds) > 1
         else ""
     )
-    elsewhere = ", ".join(m.name for m in assessment.answering if not m.node)
-    unreached = f"no node is configured for {elsewhere}" if elsewhere else ""
-    found = list(alarm_repairs(assessment, Rates()))
-    for candidate in found:
+    without_node = ", ".join(m.name for m in assessment.answering if not m.node)
+    missing_nodes = f"no node is configured for {without_node}" if without_node else ""
+    candidates = list(alarm_repairs(assessment, Rates()))
+    for candidate in candidates:
         is_full = candidate.target == Cause.NO_SPACE.value
         yield candidate.model_copy(
             update={
-                "obstacle": candidate.obstacle or assessment.two_clusters or several or unreached,
+                "obstacle": candidate.obstacle or assessment.two_clusters or multiple_alarms or missing_nodes,
                 "expected_seconds": None,
                 "reasons": (*candidate.reasons, _NO_COMPACTION) if is_full else candidate.reasons,
             }
         )
-    if not found:
+    if not candidates:
         yield Candidate(
             way=Way.REPAIR,
             summary="disarm an alarm",
@@ -148,20 +150,19 @@ def _repairs(assessment: Assessment) -> Iterator[Candidate]:
 
 
 def _replacements(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
-    """Yield one option for each member that could be replaced, every learner among them.
+    """Yield a candidate for each replaceable member, including every learner.
 
-    Talos' API has no call that promotes a learner which stays behind; ten minutes are Talos' own limit for promoting
-    it.
+    Talos stops trying to promote a learner after ten minutes, and its API has no call to promote a learner later.
     """
     members = tuple(
         replace(m, cause=Cause.LEARNER_STUCK) if m.verdict is MemberVerdict.LEARNER and not m.cause else m
         for m in assessment.members
     )
-    against_all = assessment.two_clusters or combine_problems(_wrong_machines(assessment))
+    cluster_obstacle = assessment.two_clusters or combine_problems(_wrong_machines(assessment))
     for candidate in replacements(replace(assessment, members=members), Rates(), options):
         wiped = [m for m in members if m.name == candidate.target and m.has_data]
         effect = "".join(f"{_wiped(m)}. " for m in wiped) + "Talos then adds the node as a learner"
-        terms = Terms(candidate.obstacle) + Terms(against_all) + _cannot_wipe(wiped)
+        terms = Terms(candidate.obstacle) + Terms(cluster_obstacle) + _cannot_wipe(wiped)
         yield candidate.model_copy(
             update={
                 "obstacle": terms.obstacle,
@@ -173,11 +174,11 @@ def _replacements(assessment: Assessment, options: PlanOptions) -> Iterator[Cand
 
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
-    """Return the member to rebuild from: one that answers before one that does not, then by what it applied.
+    """Choose the member to rebuild from, preferring responding members and then the highest applied index.
 
-    The database of a member that is down cannot be looked into; it is examined once it was copied.
+    On Talos, a stopped member's database can be inspected only after it has been copied from the node.
     """
-    found = [
+    survivors = [
         m
         for m in assessment.members
         if m.node
@@ -186,16 +187,16 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
             or (m.verdict is MemberVerdict.DOWN and m.data is not None and bool(m.data.database_bytes))
         )
     ]
-    found.sort(key=lambda m: (not m.verdict.answers, -(m.applied_index or 0), -(m.revision or 0), m.name))
-    best = next((m for m in found if options.member in ("", m.name)), None)
+    survivors.sort(key=lambda m: (not m.verdict.answers, -(m.applied_index or 0), -(m.revision or 0), m.name))
+    best = next((m for m in survivors if options.member in ("", m.name)), None)
     if best is None:
-        named = f"{options.member} has no usable data" if options.member else "no member with usable data was found"
-        return SurvivorChoice(None, terms=Terms(named))
+        obstacle = f"{options.member} has no usable data" if options.member else "no member with usable data was found"
+        return SurvivorChoice(None, terms=Terms(obstacle))
     return SurvivorChoice(best, reasons=best.evidence[-1:])
 
 
 def new_cluster_terms(assessment: Assessment, planned: NewMembers, source_bytes: int) -> Terms:
-    """Return what stands against wiping these nodes and starting anew."""
+    """Return the obstacles to wiping the planned nodes and bootstrapping a new cluster."""
     containers = _cannot_wipe([m for m in assessment.members if m.node in planned.nodes and m.has_data])
     obstacles = [
         assessment.two_clusters,
@@ -214,32 +215,35 @@ def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) ->
 
 
 def choose_target(assessment: Assessment, planned: NewMembers, source_bytes: int) -> tuple[NewMember | None, str]:
-    """Return the member to bootstrap, or why there is none: the first with room, on a release that can restore there."""
+    """Return the member to bootstrap and an empty string, or None and the reason why no member qualifies.
+
+    The member's node must have enough disk space and a Talos release that can restore the snapshot.
+    """
     problems = []
-    for new in _in_order_of_bootstrap(planned.members):
-        problem = _why_not_target(on_node(assessment, new.node), source_bytes=source_bytes)
+    for member in _in_order_of_bootstrap(planned.members):
+        problem = _why_not_target(on_node(assessment, member.node), source_bytes=source_bytes)
         if not problem:
-            return new, ""
+            return member, ""
         problems.append(problem)
     return None, combine_problems(problems) or "no node is available to bootstrap the cluster"
 
 
 def _in_order_of_bootstrap(members: Sequence[NewMember]) -> list[NewMember]:
-    """Return the members, the one with the second lowest address first and the one with the lowest last.
+    """Sort the members by address, then move the member with the lowest address to the end.
 
-    Up to 1.13 a node that has joined asks one address after the other to promote it, from the lowest on, and waits 45
-    s after each without an etcd: the nodes that still have to join, a load balancer (siderolabs/talos#14097). The
-    first call is always too early. So the others join soonest where the first of them asks itself in between, and
-    then the one that was bootstrapped.
+    Up to Talos 1.13, a joining node requests its promotion from each address in ascending order. It waits 45 s after
+    each address without etcd, such as a load balancer or a node that has not joined yet (siderolabs/talos#14097). The
+    first request always comes too early. Joining is therefore fastest if the first joining node contacts itself and
+    then the bootstrapped node.
     """
 
     def address(member: NewMember) -> tuple[int, int, str]:
         host = next((urlsplit(url).hostname or "" for url in member.peer_urls), "")
         try:
-            found = ip_address(host)
+            ip = ip_address(host)
         except ValueError:
             return 0, 0, host
-        return found.version, int(found), ""
+        return ip.version, int(ip), ""
 
     ordered = sorted(members, key=address)
     return [*ordered[1:], *ordered[:1]]
@@ -251,49 +255,53 @@ def on_node(assessment: Assessment, node: str) -> MemberAssessment:
 
 def effects_of_new_cluster(assessment: Assessment, planned: NewMembers) -> tuple[NodeEffect, ...]:
     effects = []
-    for new in planned.members:
-        member = on_node(assessment, new.node)
-        before = (
+    for new_member in planned.members:
+        member = on_node(assessment, new_member.node)
+        preparation = (
             f"copy the etcd data to this machine, then {_wiped(member)}"
             if member.has_data
             else "no wipe is needed, because the node has no etcd data"
         )
         effects.append(
-            NodeEffect(node=new.node, effect=f"{before}. Member {new.name} then starts with the recovered data")
+            NodeEffect(
+                node=new_member.node,
+                effect=f"{preparation}. Member {new_member.name} then starts with the recovered data",
+            )
         )
     return tuple(effects)
 
 
 def _wiped(member: MemberAssessment) -> str:
-    """Return what a wipe does to the member's node."""
     labels = _labels_of(member)
     partitions = f"{' and '.join(labels)} partitions" if len(labels) > 1 else f"{labels[0]} partition"
     return f"wipe the {partitions}. This permanently deletes the node's pods, images and local volumes"
 
 
-def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
-    """Add the steps that wipe all nodes, bootstrap one of them, and let the others join."""
+def plan_new_cluster(plan: StepList, new_cluster: NewCluster) -> None:
+    """Add the steps that wipe all nodes, bootstrap one node, and wait for the others to join."""
     assessment = plan.assessment
-    nodes = new.planned.nodes
-    target = new.expected.members[0]
+    nodes = new_cluster.planned.nodes
+    target = new_cluster.expected.members[0]
     with_data = [m for m in assessment.members if m.node in nodes and m.has_data]
-    size = new.source.plain_size_bytes or 0
+    source_bytes = new_cluster.source.plain_size_bytes or 0
     plan.add(
         steps.TalosPreflight,
         nodes=nodes,
         target=target.node,
-        target_bytes_needed=bytes_on_target(size),
-        local_bytes_needed=local_bytes_needed(size, with_data),
-        etcdutl_minor=new.etcdutl_minor,
+        target_bytes_needed=bytes_on_target(source_bytes),
+        local_bytes_needed=local_bytes_needed(source_bytes, with_data),
+        etcdutl_minor=new_cluster.etcdutl_minor,
     )
-    fetch_source(plan, new)
+    fetch_source(plan, new_cluster)
     plan.begin_phase()
-    build_members(plan, new)
+    build_members(plan, new_cluster)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in with_data])
+
     plan.begin_phase()
     for member in with_data:
         plan.add(steps.TalosWipe, node=member.node, labels=_labels_of(member))
     plan.add(steps.TalosAwaitReady, nodes=nodes, deadline_seconds=_READY_SECONDS)
+
     others = [node for node in nodes if node != target.node]
     plan.add(
         steps.TalosBootstrap,
@@ -301,17 +309,17 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
         member=target.name,
         labels=_labels_of(on_node(assessment, target.node)),
         others=others,
-        deadline_seconds=_RESTORE_SECONDS + _RESTORE_SECONDS_PER_GIB * size / _GIB,
+        deadline_seconds=_RESTORE_SECONDS + _RESTORE_SECONDS_PER_GIB * source_bytes / _GIB,
     )
     if others:
         _await_members(plan, others, via=target.node)
-    end_alarms(plan, new)
-    plan.verify(new.planned.members, lowest_revision=new.lowest_revision)
+    end_alarms(plan, new_cluster)
+    plan.verify(new_cluster.planned.members, lowest_revision=new_cluster.lowest_revision)
     plan.take_snapshot(why=WHY_FIRST_SNAPSHOT)
 
 
 def plan_kept_cluster(plan: StepList, candidate: Candidate) -> None:
-    """Add the steps of an option that keeps the cluster."""
+    """Add the steps for a recovery method that keeps the existing cluster."""
     assessment = plan.assessment
     if candidate.way is Way.REPLACE:
         _plan_replacement(plan, replaced_members(assessment, candidate.target))
@@ -324,7 +332,7 @@ def plan_kept_cluster(plan: StepList, candidate: Candidate) -> None:
         plan.add_on_nodes(steps.TalosReboot, nodes)
         _await_members(plan, nodes, via=serving[0].node, may_be_absent=assessment.absent_ids(serving))
         make_room_after_start(plan, started, serving)
-    else:  # without a preflight: it asks for os:admin, and these calls need os:operator alone
+    else:  # The preflight is skipped, because it requires os:admin and these calls need only os:operator.
         serving = _serving(assessment, assessment.answering)
         if Cause(candidate.target) is Cause.NO_SPACE:
             plan.make_room(serving)
@@ -335,14 +343,14 @@ def plan_kept_cluster(plan: StepList, candidate: Candidate) -> None:
 
 
 def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:
-    """Add the steps for these members, one after the other: etcd takes one learner at a time."""
+    """Add the steps that replace the members one at a time, because etcd allows only one learner."""
     assessment = plan.assessment
     others = _serving(assessment, [m for m in assessment.voters if m.verdict.answers and m not in members])
     plan.add(steps.TalosPreflight, nodes=[m.node for m in (*members, *others)])
     save_before(plan, members)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in members if member.has_data])
-    for gone in removed_along(assessment, members):
-        plan.remove_member(gone, through=others)
+    for lost_voter in removed_along(assessment, members):
+        plan.remove_member(lost_voter, through=others)
     for member in members:
         plan.remove_member(member, through=others)
         if member.has_data:
@@ -354,10 +362,13 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
 
 
 def _serving(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
-    """Return those on a configured node. Raises NothingPossible where there is none: the others are followed through it."""
-    found = [member for member in members if member.node]
-    if found:
-        return found
+    """Return the members that have a configured node.
+
+    Raises NothingPossible if there are none, because the recovery monitors the cluster through such a node.
+    """
+    configured = [member for member in members if member.node]
+    if configured:
+        return configured
     raise NothingPossible(
         "no available etcd member runs on any of the configured nodes",
         subject=assessment.cluster,
@@ -370,11 +381,11 @@ def _await_members(plan: StepList, nodes: Sequence[str], *, via: str, may_be_abs
     plan.add(steps.TalosAwaitMembers, via=via, nodes=nodes, may_be_absent=may_be_absent, deadline_seconds=deadline)
 
 
-# What stands against acting on nodes
+# Obstacles to rebooting or wiping nodes
 
 
 def _forced_boots(members: Sequence[MemberAssessment]) -> str:
-    """Return which of these nodes may not be booted as they are set up, each with the command that mends it."""
+    """Describe the nodes that would boot with `--force-new-cluster`, including the command to fix each node."""
     return combine_problems(
         hint(
             m.why_not_started,
@@ -387,7 +398,7 @@ def _forced_boots(members: Sequence[MemberAssessment]) -> str:
 
 
 def _wrong_machines(assessment: Assessment) -> Iterator[str]:
-    """Yield a sentence for each node that is no control plane machine, with what to do."""
+    """Yield a problem description for each node whose machine type is `init` or `worker`."""
     for member in assessment.members:
         machine_type = member.talos.machine_type.value if member.talos is not None else ""
         if machine_type == "init":
@@ -407,15 +418,15 @@ def _wrong_machines(assessment: Assessment) -> Iterator[str]:
 
 
 def _unseen_data(assessment: Assessment) -> Iterator[str]:
-    """Yield a sentence for each member whose data may still be somewhere."""
+    """Yield a problem description for each member that was neither inspected nor declared lost."""
     for member in assessment.members:
         if member.data is None and member.statement is not Statement.LOST:
-            where = (
+            reason = (
                 f"node {member.node} cannot be inspected" if member.node else "it does not match any configured node"
             )
             yield (
                 hint(
-                    f"member {member.name} may still have old data, but {where}",
+                    f"member {member.name} may still have old data, but {reason}",
                     "The member could join the new cluster with outdated data. Make its node reachable, or declare "
                     f"the member lost with --lost {member.name}.",
                 )
@@ -423,23 +434,25 @@ def _unseen_data(assessment: Assessment) -> Iterator[str]:
 
 
 def _cannot_reboot(members: Sequence[MemberAssessment]) -> Terms:
-    """Return which of these nodes are containers, and what starts them anew."""
-    return _in_containers(members, lambda found: restart_containers(m.name for m in found))
+    """Return an obstacle and restart instructions if any of the members' nodes is a container."""
+    return _in_containers(members, lambda containers: restart_containers(m.name for m in containers))
 
 
 def _cannot_wipe(members: Sequence[MemberAssessment]) -> Terms:
-    """Return which of these nodes, all with data, are containers, and what makes them empty."""
+    """Return an obstacle and replacement instructions if any of the nodes to wipe is a container."""
     return _in_containers(members, lambda _: SAVE_AND_REPLACE_CONTAINERS)
 
 
-def _in_containers(members: Sequence[MemberAssessment], instead: Callable[[Sequence[MemberAssessment]], str]) -> Terms:
-    found = [m for m in members if m.talos is not None and m.talos.release.is_container]
-    nodes = ", ".join(m.node for m in found)
-    return Terms(f"{IN_CONTAINER} ({nodes})", hands=(instead(found),)) if found else NO_TERMS
+def _in_containers(
+    members: Sequence[MemberAssessment], build_manual_step: Callable[[Sequence[MemberAssessment]], str]
+) -> Terms:
+    containers = [m for m in members if m.talos is not None and m.talos.release.is_container]
+    nodes = ", ".join(m.node for m in containers)
+    return Terms(f"{IN_CONTAINER} ({nodes})", hands=(build_manual_step(containers),)) if containers else NO_TERMS
 
 
 def restart_containers(names: Iterable[str]) -> str:
-    """Return what does for containers what a reboot does for machines."""
+    """Return a hint for restarting Talos containers, which is the equivalent of a reboot."""
     return hint(
         "Restart the containers from the host. This keeps their volumes:",
         ShellCommand(f"docker restart {' '.join(names)}"),
@@ -447,7 +460,7 @@ def restart_containers(names: Iterable[str]) -> str:
 
 
 def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
-    """Return why a snapshot cannot be restored on this member's node; empty: it can."""
+    """Return the reason why a snapshot cannot be restored on the member's node, or an empty string."""
     talos = member.talos
     if talos is None:
         return ""
@@ -460,18 +473,18 @@ def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
     when = " after the wipe" if member.has_data else ""
     return "; ".join(
         (
-            f"not enough disk space in {short.mounted_on} on {member.node} ({megabytes(short.free_bytes)} "
-            f"free{when}, {megabytes(short.needed_bytes)} required)"
+            f"not enough disk space in {shortage.mounted_on} on {member.node} ({megabytes(shortage.free_bytes)} "
+            f"free{when}, {megabytes(shortage.needed_bytes)} required)"
         )
-        for short in shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)
+        for shortage in shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)
     )
 
 
 def _labels_of(member: MemberAssessment) -> tuple[str, ...]:
-    """Return the partitions of its node that hold etcd's data."""
+    """Return the labels of the partitions that hold etcd data on the member's node."""
     return member.talos.wipe_labels if member.talos is not None else (EPHEMERAL,)
 
 
 def labels_anywhere(assessment: Assessment) -> tuple[str, ...]:
-    """Return the partitions to wipe on a node that was not seen: those of the node that has most."""
+    """Return the partition labels to wipe on an uninspected node, using the longest list of any known node."""
     return max((_labels_of(member) for member in assessment.members), key=len, default=(EPHEMERAL,))

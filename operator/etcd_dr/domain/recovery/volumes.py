@@ -1,14 +1,15 @@
-"""Volumes before the store: members of a StatefulSet get back the volumes that their deleted claims have left.
+"""Recover the members of a StatefulSet by reattaching the volumes of their deleted PVCs.
 
-- A volume with the reclaim policy Retain outlives its claim as `Released`. Reserving it loses nothing, so that option
-  stands before all others, and no new cluster is recommended while it is open, or while volumes cannot be listed.
-- Nothing can be read of a volume without a claim. So it is chosen by what the API tells, and its data is looked at
-  once it is bound, before etcd starts on it (`why_unfit`).
-- A volume may be of an earlier installation, which has the same ids, or the member may have used another one since.
-  Where the API leaves that open, both readings are told, and a person names the volume.
-- A member that takes part in the cluster on its present volume keeps that: on an older one it would vote without what
-  it has acknowledged. Unless that cluster began anew on empty claims: it is given up with `--roll-back`.
-- A recovery marks the volumes that it goes on without. They are used again only where a person names them.
+- A volume with the reclaim policy Retain becomes `Released` when its PVC is deleted. Reattaching it loses no data, so
+  this method takes precedence. A new cluster is not recommended while a volume can be reattached, and a restore is not
+  recommended if the volumes cannot be listed.
+- A volume cannot be read without a PVC, so it is chosen by its Kubernetes metadata. Its data is checked after it is
+  bound and before etcd starts (`find_volume_problems`).
+- A volume may come from an earlier installation with the same IDs, or the member may have used another volume since. If
+  the metadata is ambiguous, the user must select the volume.
+- An active member keeps its current volume. On an older volume, it would vote without writes that it has acknowledged.
+  The exception is a cluster that was bootstrapped again on empty PVCs, which `--roll-back` discards.
+- A recovery marks the volumes that it supersedes as abandoned. They are reused only if the user selects them.
 """
 
 from __future__ import annotations
@@ -35,13 +36,16 @@ from etcd_dr.domain.text import count, for_count, moment
 from etcd_dr.hints import ShellCommand, hint
 
 GIVEN_UP = "etcd-dr.io/given-up"
-"""The annotation of a volume that the cluster went on without; its value says who decided that."""
+"""The annotation that marks a volume as abandoned. Its value records who made the decision."""
 RELEASED_AT = "etcd-dr.io/released-at"
-"""When a volume lost its claim, where an aborted recovery has bound and released it since; `unknown` keeps a doubt."""
+"""The annotation that preserves a volume's original release time if an aborted recovery releases it again.
+
+The value is `unknown` if the choice of volume was ambiguous, so that the next plan still requires confirmation.
+"""
 _MADE_ANEW_WITHIN = timedelta(minutes=5)
-"""A set makes a claim anew within seconds. After a longer time the member may have had a third volume in between."""
+"""A StatefulSet recreates a PVC within seconds. After a longer gap, the member may have used a third volume."""
 _SETTLED = timedelta(days=1)
-"""A cluster that is saved so long after its claims were made, and has no less than the store, is the one that is meant."""
+"""A cluster on new PVCs is considered intentional if it is backed up after this period and is not missing data."""
 _SERVE_SECONDS = 300.0
 _SUMMARY = "reattach the volumes of the deleted PVCs"
 _LIST_THEM = hint(
@@ -55,7 +59,10 @@ _LIST_THEM = hint(
 
 @dataclass(frozen=True, slots=True)
 class OldVolume:
-    """A volume that was bound to a claim of a member's pod, and is free now. `released_at` None: the API does not tell."""
+    """An unbound volume that previously belonged to a PVC of a member's pod.
+
+    `released_at` is None if the release time is unknown.
+    """
 
     name: str
     claim: str
@@ -70,10 +77,10 @@ class OldVolume:
 
 def _time(text: object) -> datetime | None:
     try:
-        found = datetime.fromisoformat(str(text))
+        timestamp = datetime.fromisoformat(str(text))
     except ValueError:
         return None
-    return found if found.tzinfo else None
+    return timestamp if timestamp.tzinfo else None
 
 
 def _made_at(document: Document | None) -> datetime | None:
@@ -85,32 +92,37 @@ def _bound_to(report: StatefulSetReport, claim: str) -> str:
 
 
 def _old_volumes(report: StatefulSetReport) -> tuple[OldVolume, ...]:
-    """Return the volumes that the set's pods had before, the one that was released last first."""
-    found = []
+    """Return the previous volumes of the StatefulSet's pods, most recently released first."""
+    released = []
     for volume in report.volumes.value or ():
         metadata = volume["metadata"]
         status = volume.get("status", {})
         claim = volume["spec"]["claimRef"]["name"]
         pod = f"{report.name}-{claim.rpartition('-')[2]}"
-        notes = metadata.get("annotations") or {}
+        annotations = metadata.get("annotations") or {}
         is_free = metadata["name"] != _bound_to(report, claim) and not metadata.get("deletionTimestamp")
         if is_free and pod in report.members:
-            released_at = _time(notes.get(RELEASED_AT) or status.get("lastPhaseTransitionTime"))
-            found.append(
-                OldVolume(metadata["name"], claim, pod, released_at, notes.get(GIVEN_UP, ""), RELEASED_AT in notes)
+            released_at = _time(annotations.get(RELEASED_AT) or status.get("lastPhaseTransitionTime"))
+            released.append(
+                OldVolume(
+                    metadata["name"], claim, pod, released_at, annotations.get(GIVEN_UP, ""), RELEASED_AT in annotations
+                )
             )
-    return tuple(sorted(found, key=lambda old: (-old.released_at.timestamp() if old.released_at else 0, old.name)))
+    return tuple(
+        sorted(released, key=lambda volume: (-volume.released_at.timestamp() if volume.released_at else 0, volume.name))
+    )
 
 
-def _names(things: Iterable[OldVolume | MemberAssessment]) -> str:
-    return ", ".join(dict.fromkeys(thing.name for thing in things))
+def _names(items: Iterable[OldVolume | MemberAssessment]) -> str:
+    return ", ".join(dict.fromkeys(item.name for item in items))
 
 
 class Reservation:
-    """Which volumes go back to which members, and what becomes of the others.
+    """Decides which Released volumes to reattach to which members, and builds the candidate and the plan steps.
 
-    `anew` are the members of a cluster that began on empty claims, as far as can be told; `kept` those that go on
-    with the data that they have. `taken` has one volume for each claim at most.
+    - `selected_volumes` has at most one volume for each PVC. `reattached_members` are the members that receive them.
+    - `rebootstrapped_members` appear to belong to a cluster that was bootstrapped again on empty PVCs.
+    - `intact_members` continue with their current data.
     """
 
     def __init__(self, case: Situation, report: StatefulSetReport) -> None:
@@ -119,64 +131,75 @@ class Reservation:
         self._report = report
         self._named = case.options.volumes
         self._members = {member.node: member for member in case.assessment.members if member.node}
-        self.old = tuple(old for old in _old_volumes(report) if old.pod in self._members)
-        usable = [old for old in self.old if (old.name in self._named if self._named else not old.given_up)]
-        # Of several, the likeliest first: the one that was in use when the cluster was last saved with its data.
-        good = case.catalogue.value.newest_proven if case.catalogue.value is not None else None
-        since = [old for old in reversed(usable) if good and old.released_at and old.released_at >= good.taken_at]
-        self._usable = list(dict.fromkeys((*since, *usable)))
+
+        self.old = tuple(volume for volume in _old_volumes(report) if volume.pod in self._members)
+        usable = [volume for volume in self.old if (volume.name in self._named if self._named else not volume.given_up)]
+        # If a PVC has had several volumes, prefer the volume that was in use at the last verified snapshot.
+        last_verified = case.catalogue.value.newest_proven if case.catalogue.value is not None else None
+        preferred = [
+            volume
+            for volume in reversed(usable)
+            if last_verified and volume.released_at and volume.released_at >= last_verified.taken_at
+        ]
+        self._usable = list(dict.fromkeys((*preferred, *usable)))
+
         self.anew = self._began_anew()
         self.is_served = case.assessment.is_held and not self.anew
         self.taken: list[OldVolume] = []
-        for old in self._usable:
-            if not self._why_not_for(self._members[old.pod]) and all(old.claim != each.claim for each in self.taken):
-                self.taken.append(old)
-        self.taken.sort(key=lambda old: old.claim)
-        self.reserved = [m for m in self._members.values() if any(old.pod == m.node for old in self.taken)]
+        for volume in self._usable:
+            if self._why_not_for(self._members[volume.pod]):
+                continue
+            if all(volume.claim != other.claim for other in self.taken):
+                self.taken.append(volume)
+        self.taken.sort(key=lambda volume: volume.claim)
+        self.reserved = [m for m in self._members.values() if any(volume.pod == m.node for volume in self.taken)]
         self.kept = [m for m in case.assessment.voters if m not in (*self.reserved, *self.anew) and self._has_kept(m)]
 
     @classmethod
     def of(cls, case: Situation) -> Reservation | None:
-        """Return None where the members are no pods of a StatefulSet."""
+        """Return the volume reservation for the cluster, or None if the members do not run in a StatefulSet."""
         report = case.assessment.pods
         return cls(case, report) if report is not None else None
 
-    # What there is
+    # Current state of the members and volumes
 
     def _claimed_at(self, member: MemberAssessment) -> datetime | None:
-        """Return when the youngest of its claims was made."""
+        """Return the creation time of the member's newest PVC, or None if it is unknown."""
         claims = (claim for name, claim in self._report.claims.items() if name.endswith(f"-{member.node}"))
         return max(filter(None, map(_made_at, claims)), default=None)
 
     def _began_anew(self) -> list[MemberAssessment]:
-        """Return the members whose data is of a cluster that a majority began on new claims.
+        """Return the members of a cluster that a majority bootstrapped again on new PVCs.
 
-        Members that were replaced one after the other have new claims, too. They have ids of their own, though, and a
-        restored cluster has more revisions than entries in its log.
+        New PVCs alone are not enough evidence. Members that were replaced one at a time also have new PVCs, but they
+        have new IDs. A restored cluster is recognized by having more revisions than Raft log entries.
         """
         assessment = self._assessment
-        pods = {old.pod for old in self._usable}
-        first = min((old.released_at for old in self._usable if old.released_at), default=None)
+        pods = {volume.pod for volume in self._usable}
+        first_released_at = min((volume.released_at for volume in self._usable if volume.released_at), default=None)
 
-        def is_renewed(member: MemberAssessment) -> bool:
+        def has_new_claim(member: MemberAssessment) -> bool:
             claimed_at = self._claimed_at(member)
-            return member.node in pods or (first is not None and claimed_at is not None and claimed_at >= first)
+            return member.node in pods or (
+                first_released_at is not None and claimed_at is not None and claimed_at >= first_released_at
+            )
 
-        renewed = [member for member in assessment.voters if is_renewed(member)]
+        renewed = [member for member in assessment.voters if has_new_claim(member)]
         if not renewed or len(renewed) < quorum_size(len(assessment.voters)):
             return []
-        begun = [member for member in renewed if member.is_live or not _has_nothing(member)]
+        started = [member for member in renewed if member.is_live or not _has_nothing(member)]
         if assessment.setback is not None:
-            return begun
+            return started
         if any(m.verdict is MemberVerdict.HEALTHY for m in assessment.voters if m not in renewed):
             return []
         if len(pods) < quorum_size(len(assessment.voters)):
             return []
-        since = max(filter(None, map(self._claimed_at, begun)), default=assessment.assessed_at) + _SETTLED
-        is_settled = any(each.is_proven and each.taken_at > since for each in self._case.snapshots)
-        return begun if self._named or (not is_settled and all(map(_may_have_begun_anew, begun))) else []
+        settled_at = max(filter(None, map(self._claimed_at, started)), default=assessment.assessed_at) + _SETTLED
+        is_settled = any(snapshot.is_proven and snapshot.taken_at > settled_at for snapshot in self._case.snapshots)
+        return started if self._named or (not is_settled and all(map(_may_have_begun_anew, started))) else []
 
     def _why_not_for(self, member: MemberAssessment) -> str:
+        """Return the reason why the member must not get its previous volume back, or an empty string."""
         if member in self.anew or _has_nothing(member):
             is_listed = member.id is not None and member.verdict is not MemberVerdict.NEVER_STARTED
             return f"{member.name} has since been removed from the cluster" if self.is_served and not is_listed else ""
@@ -190,7 +213,7 @@ class Reservation:
     def _has_kept(self, member: MemberAssessment) -> bool:
         if not self.anew:
             return member.verdict.answers or (member in startable(self._assessment) and not _has_nothing(member))
-        # Verdicts were given against the cluster that began anew, and say nothing of the old one.
+        # The verdicts refer to the newly bootstrapped cluster, so they do not apply to data from the old cluster.
         return member.data is not None and member.data.is_whole and not member.data.damage and not _has_nothing(member)
 
     @property
@@ -203,77 +226,85 @@ class Reservation:
 
     @property
     def _given_up(self) -> list[MemberAssessment]:
-        """The members whose present data the cluster goes on without."""
+        """The members whose current data this recovery discards."""
         return [m for m in self._members.values() if m in self.anew or (m in self.reserved and not _has_nothing(m))]
 
-    def _doubts(self, old: OldVolume) -> Iterator[str]:
-        """Yield why the API does not tell that this is the volume which the member had last."""
+    def _doubts(self, volume: OldVolume) -> Iterator[str]:
+        """Yield the reasons why this may not be the member's most recent volume."""
         report = self._report
-        at = old.released_at
-        if others := [each for each in self._usable if each.claim == old.claim and each != old]:
+        released_at = volume.released_at
+        if others := [other for other in self._usable if other.claim == volume.claim and other != volume]:
             yield (
-                f"PVC {old.claim} has been bound to several volumes: {old}, {', '.join(map(str, others))}. "
+                f"PVC {volume.claim} has been bound to several volumes: {volume}, {', '.join(map(str, others))}. "
                 "etcd-dr cannot determine which volume has the latest data, because a newer volume may be "
                 "empty. Select the correct volume with --volume"
             )
-        if (member := self._members[old.pod]) not in self.anew and not _has_nothing(member):
-            yield (f"{member.name} may have newer data on its current volume than on its previous volume {old}")
-        if at is None:
+        if (member := self._members[volume.pod]) not in self.anew and not _has_nothing(member):
+            yield (f"{member.name} may have newer data on its current volume than on its previous volume {volume}")
+        if released_at is None:
             yield (
-                f"cannot determine when {old} was released. The volume may contain the data of {old.pod}, or "
+                f"cannot determine when {volume} was released. The volume may contain the data of {volume.pod}, or "
                 "data from an earlier installation"
             )
             return
-        oldest = min(filter(None, map(self._claimed_at, self.kept)), default=None)
-        if oldest is None and self._stored_revision and self._has_set:
-            return  # its data has to show all that the store has, which no earlier one does
-        begun = oldest or _made_at(report.statefulset.document if report.statefulset else None)
-        claimed_at = _made_at(report.claims.get(old.claim))
-        later = claimed_at or max(each.released_at or at for each in self.taken)
-        if begun is not None and at < begun:
-            what = f"the PVCs of {_names(self.kept)} were" if oldest else f"{report} was"
+        oldest_claimed_at = min(filter(None, map(self._claimed_at, self.kept)), default=None)
+        if oldest_claimed_at is None and self._stored_revision and self._has_set:
+            return  # The revision check against the store will reject data from an earlier installation.
+        installed_at = oldest_claimed_at or _made_at(report.statefulset.document if report.statefulset else None)
+        claimed_at = _made_at(report.claims.get(volume.claim))
+        later = claimed_at or max(other.released_at or released_at for other in self.taken)
+        if installed_at is not None and released_at < installed_at:
+            event = f"the PVCs of {_names(self.kept)} were" if oldest_claimed_at else f"{report} was"
             yield (
-                f"{old.name} may contain data from an earlier installation. It was released at {moment(at)}, "
-                f"before {what} created"
+                f"{volume.name} may contain data from an earlier installation. It was released at "
+                f"{moment(released_at)}, before {event} created"
             )
-        elif later - at > _MADE_ANEW_WITHIN and not old.was_bound_again:
-            what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes were released"
+        elif later - released_at > _MADE_ANEW_WITHIN and not volume.was_bound_again:
+            event = f"the current PVC of {volume.pod} was created" if claimed_at else "the other volumes were released"
             yield (
-                f"the data on {old.name} may be outdated. The volume was released at {moment(at)}, long before "
-                f"{what}. The member may have used another volume after that release"
+                f"the data on {volume.name} may be outdated. The volume was released at {moment(released_at)}, "
+                f"long before {event}. The member may have used another volume after that release"
             )
 
     @property
     def _stored_revision(self) -> int:
-        """The highest revision that the store has of the time before the claims were lost; 0: none."""
-        until = max((old.released_at for old in self.taken if old.released_at), default=None)
-        ours = own_snapshots(self._case.snapshots, self._assessment.known_cluster_ids)
-        last = [each for each in ours if each.is_proven and until is not None and each.taken_at <= until][-1:]
+        """The revision of the last verified snapshot from before the PVCs were lost, or 0 if there is no such
+        snapshot.
+        """
+        until = max((volume.released_at for volume in self.taken if volume.released_at), default=None)
+        snapshots = own_snapshots(self._case.snapshots, self._assessment.known_cluster_ids)
+        last = [
+            snapshot
+            for snapshot in snapshots
+            if snapshot.is_proven and until is not None and snapshot.taken_at <= until
+        ][-1:]
         return max(map(revision_of, last), default=0)
 
-    # The option
+    # The recovery candidate
 
     def option(self) -> Candidate | None:
-        """Return it; None where there is nothing to say of volumes."""
+        """Return the candidate for reattaching volumes, or None if the method is not relevant."""
         failure = self._report.volumes.failure
         assessment = self._assessment
         if failure is not None:
-            is_well = not assessment.dispute and all(member.verdict.answers for member in assessment.members)
+            is_healthy = not assessment.dispute and all(member.verdict.answers for member in assessment.members)
             obstacle = (
                 f"cannot list PersistentVolumes to check whether a Released volume has the data: {failure.message}"
             )
-            return None if is_well and not self._is_asked_for else _closed(obstacle, hands=(_LIST_THEM,))
+            return None if is_healthy and not self._is_asked_for else _closed(obstacle, hands=(_LIST_THEM,))
         if obstacle := self._why_none():
-            is_needed = any(not m.verdict.answers and old.pod == m.node for old in self.old for m in assessment.members)
+            is_needed = any(
+                not m.verdict.answers and volume.pod == m.node for volume in self.old for m in assessment.members
+            )
             return _closed(obstacle) if is_needed or self._is_asked_for or (self.old and assessment.setback) else None
-        named = "".join(f" --volume {name}" for name in self._named)
+        volume_flags = "".join(f" --volume {name}" for name in self._named)
         rates = self._case.rates
         terms = self._terms()
         return Candidate(
             **terms.fields(),
             way=Way.RESERVE,
             target=",".join(member.name for member in self.reserved),
-            named=f"--method reserve{named}" if named or self._given_up or terms.needs else "",
+            named=f"--method reserve{volume_flags}" if volume_flags or self._given_up or terms.needs else "",
             switches=("--roll-back",) if self._case.options.roll_back else (),
             summary=f"reattach the previous {for_count(len(self.taken), 'volume', 'volumes')} of "
             f"{_names(self.reserved)} ({_names(self.taken)})",
@@ -288,28 +319,30 @@ class Reservation:
         return self._case.options.way is Way.RESERVE
 
     def _why_none(self) -> str:
-        """Return why the volumes that are named cannot be reserved, or none at all."""
-        if unknown := sorted(set(self._named) - {old.name for old in self.old}):
-            there = ", ".join(f"{old} from PVC {old.claim}" for old in self.old) or "none"
+        """Return the reason why a requested volume is unusable or no volume is available, or an empty string."""
+        if unknown := sorted(set(self._named) - {volume.name for volume in self.old}):
+            available = ", ".join(f"{volume} from PVC {volume.claim}" for volume in self.old) or "none"
             return (
                 f"{', '.join(unknown)} "
                 f"{for_count(len(unknown), 'is not a Released volume', 'are not Released volumes')} of "
-                f"{self._report} (available: {there})"
+                f"{self._report} (available: {available})"
             )
-        left_out = [old for old in self._usable if old not in self.taken]
-        if left_out and (self._named or not self.taken):
-            twice = (
+        skipped = [volume for volume in self._usable if volume not in self.taken]
+        if skipped and (self._named or not self.taken):
+            duplicate_message = (
                 "cannot reattach {0}, because another specified volume also belongs to PVC {0.claim}. Specify only "
                 "one volume for each PVC"
             )
-            return "; ".join(self._why_not_for(self._members[old.pod]) or twice.format(old) for old in left_out)
+            return "; ".join(
+                self._why_not_for(self._members[volume.pod]) or duplicate_message.format(volume) for volume in skipped
+            )
         if self.taken:
             return ""
-        given_up = (
-            f"{old} is marked as abandoned ({old.given_up}). To use it anyway, specify --volume {old.name}"
-            for old in self.old
+        abandoned_messages = (
+            f"{volume} is marked as abandoned ({volume.given_up}). To use it anyway, specify --volume {volume.name}"
+            for volume in self.old
         )
-        return "; ".join(given_up) or f"{self._report} has no Released volumes"
+        return "; ".join(abandoned_messages) or f"{self._report} has no Released volumes"
 
     def _terms(self) -> Terms:
         assessment = self._assessment
@@ -317,7 +350,7 @@ class Reservation:
         forced = next((m.why_not_started for m in self.reserved if m.why_not_started), "")
         if obstacle := assessment.blinded or forced or (assessment.dispute if self.is_served else ""):
             return Terms(obstacle)
-        if not self._has_set and any(old.claim in self._report.claims for old in self.taken):
+        if not self._has_set and any(volume.claim in self._report.claims for volume in self.taken):
             return Terms(
                 hint(
                     f"StatefulSet {self._report} is missing, but its PVCs have already been recreated. etcd-dr needs "
@@ -325,8 +358,8 @@ class Reservation:
                     "Recreate the StatefulSet, then run the assessment again.",
                 )
             )
-        if not self._named and (doubts := [doubt for old in self.taken for doubt in self._doubts(old)]):
-            terms = Terms(needs=tuple(f"--volume {old.name}" for old in self.taken), because=tuple(doubts))
+        if not self._named and (doubts := [doubt for volume in self.taken for doubt in self._doubts(volume)]):
+            terms = Terms(needs=tuple(f"--volume {volume.name}" for volume in self.taken), because=tuple(doubts))
         if self._given_up and not self._case.options.roll_back:
             names = _names(self._given_up)
             reason = f"this method discards the current data of {names}"
@@ -373,21 +406,21 @@ class Reservation:
                 hint(
                     "if you want the cluster to continue without these volumes, mark them as abandoned:",
                     ShellCommand(
-                        f"kubectl annotate persistentvolume {' '.join(old.name for old in self._usable)} "
+                        f"kubectl annotate persistentvolume {' '.join(volume.name for volume in self._usable)} "
                         f"{GIVEN_UP}=by-hand"
                     ),
                 )
             )
 
     def _effects(self) -> Iterator[NodeEffect]:
-        for old in self.taken:
-            present = _bound_to(self._report, old.claim)
-            effect = f"reattach {old} to PVC {old.claim}" + (
-                f". The current volume {present} is kept" if present else ""
-            )
-            yield NodeEffect(
-                node=old.pod, effect=effect if self._has_set else f"prepare to reattach {old} to PVC {old.claim}"
-            )
+        for volume in self.taken:
+            current_volume = _bound_to(self._report, volume.claim)
+            effect = f"reattach {volume} to PVC {volume.claim}"
+            if not self._has_set:
+                effect = f"prepare to {effect}"
+            elif current_volume:
+                effect += f". The current volume {current_volume} is kept"
+            yield NodeEffect(node=volume.pod, effect=effect)
         for member in self._left_out:
             aside = " and move its data aside" if member in self.anew else ""
             yield NodeEffect(
@@ -398,18 +431,18 @@ class Reservation:
 
     @property
     def _left_out(self) -> list[MemberAssessment]:
-        """The members that have no volume to go back to, and must not vote without their data."""
+        """The members that have no volume to reattach and must be stopped so that they do not vote without data."""
         others = (m for m in self._assessment.voters if m.node and m not in (*self.reserved, *self.kept))
         return [m for m in others if m in self.anew or _has_nothing(m)] if self._has_set and not self.is_served else []
 
     def stands_before(self, other: Candidate) -> bool:
-        """Say whether an option is not to be recommended while the volumes are undecided, or cannot be listed."""
+        """Return whether `other` must not be recommended, because Released volumes may have newer data."""
         if self._report.volumes.failure is not None:
             return other.way is Way.RESTORE
         return bool(self.taken) and (bool(self.anew) or other.way in (Way.REBUILD, Way.RESTORE))
 
     def noted_in(self, other: Candidate) -> Candidate:
-        """Return an option that makes a new cluster with what volumes may have more; any other as it is."""
+        """Add a note to a rebuild or restore candidate if Released volumes may have newer data."""
         note = (
             hint(
                 f"newer data may be on {_names(self.taken)}",
@@ -429,33 +462,30 @@ class Reservation:
             return other
         return other.model_copy(update={"reasons": (note, *other.reasons)})
 
-    # The plan
+    # The plan steps
 
     def plan(self, plan: StepList) -> None:
-        """Add the steps."""
+        """Add the steps that reattach the volumes, and start the members if they can form a quorum."""
         if not self._has_set:
-            for old in self.taken:
-                plan.add(steps.ReserveVolume, volume=old.name, claim=old.claim)
+            for volume in self.taken:
+                plan.add(steps.ReserveVolume, volume=volume.name, claim=volume.claim)
             return
         self._plan_binding(plan)
         if not self._can_serve:
             return
+
         serving = [member for member in (*self.reserved, *self.kept) if member.endpoint]
+        plan.add_on_nodes(
+            steps.StartEtcd,
+            _nodes(self.reserved),
+            why="the data on the volume was inspected and belongs to this cluster",
+        )
         if self.anew and self.kept and len(self.reserved) >= quorum_size(len(self._assessment.voters)):
-            # What followed the cluster that began anew may have entries of its log, and must not lead.
-            plan.add_on_nodes(
-                steps.StartEtcd,
-                _nodes(self.reserved),
-                why="the data on the volume was inspected and belongs to this cluster",
-            )
+            # The other members may have replicated entries from the newly bootstrapped cluster. They start after the
+            # election so that they do not become the leader.
             self._await(plan, self.reserved)
             plan.add_on_nodes(steps.StartEtcd, _nodes(self.kept), why="the member still has its data")
         else:
-            plan.add_on_nodes(
-                steps.StartEtcd,
-                _nodes(self.reserved),
-                why="the data on the volume was inspected and belongs to this cluster",
-            )
             down = [member for member in self.kept if self.anew or not member.is_live]
             plan.add_on_nodes(steps.StartEtcd, _nodes(down), beside=True, why="the member still has its data")
         self._await(plan, serving)
@@ -468,28 +498,44 @@ class Reservation:
         plan.add_on_nodes(steps.StopEtcd, _nodes(stopped), why="etcd must not run until the volumes are reattached")
         plan.add_on_nodes(steps.SetDataAside, _nodes(member for member in self._left_out if member in self.anew))
         plan.begin_phase()
-        for old in self.taken:
-            at = None if any(self._doubts(old)) else old.released_at
-            notes = {RELEASED_AT: at.isoformat() if at else "unknown", GIVEN_UP: old.given_up}
-            present = _bound_to(self._report, old.claim)
-            plan.add(steps.BindVolume, node=old.pod, volume=old.name, claim=old.claim, instead_of=present, notes=notes)
+        for volume in self.taken:
+            released_at = None if any(self._doubts(volume)) else volume.released_at
+            annotations = {
+                RELEASED_AT: released_at.isoformat() if released_at else "unknown",
+                GIVEN_UP: volume.given_up,
+            }
+            current_volume = _bound_to(self._report, volume.claim)
+            plan.add(
+                steps.BindVolume,
+                node=volume.pod,
+                volume=volume.name,
+                claim=volume.claim,
+                instead_of=current_volume,
+                notes=annotations,
+            )
         best = max(self.kept, key=lambda member: member.applied_index or 0, default=None)
         plan.add(
             steps.CheckVolumes,
-            volumes={node: [old.name for old in self.taken if old.pod == node] for node in _nodes(self.reserved)},
+            volumes={
+                node: [volume.name for volume in self.taken if volume.pod == node] for node in _nodes(self.reserved)
+            },
             cluster_id=id_text(best.history) if best is not None and best.history is not None else None,
-            member_ids=[id_text(each) for each in self._listed_by(best)],
+            member_ids=[id_text(listed_id) for listed_id in self._listed_by(best)],
             lowest_revision=0 if self.kept else self._stored_revision,
             serving_revision=best.revision if best is not None and self.is_served else None,
         )
 
     def _listed_by(self, member: MemberAssessment | None) -> Sequence[int]:
         if member is not None and not self.anew and member.is_live:
-            return [each.id for each in self._assessment.members if each.id is not None]
+            return [peer.id for peer in self._assessment.members if peer.id is not None]
         return [*member.data.peek.peer_urls] if member is not None and member.data and member.data.peek else []
 
     def _await(self, plan: StepList, members: Sequence[MemberAssessment]) -> None:
-        """Without the quorum, the ids that were seen may be those of a cluster that began anew: the volumes tell."""
+        """Add a step that waits for the members.
+
+        Member IDs are checked only if the original cluster has quorum. Otherwise, the observed IDs may belong to a
+        newly bootstrapped cluster and differ from the IDs on the volumes.
+        """
         absent = [member.name for member in self._assessment.members if member not in members]
         plan.add(
             steps.AwaitCluster,
@@ -500,7 +546,7 @@ class Reservation:
         )
 
     def afterwards(self) -> Iterator[str]:
-        """Yield what is left to a person after the plan."""
+        """Yield the tasks that the user must perform after the recovery."""
         if not self._has_set:
             yield hint(
                 f"Recreate StatefulSet {self._report} and its Secrets, with the same PVC names as before:",
@@ -511,30 +557,30 @@ class Reservation:
                 "Restart all etcd clients to clear their caches and watches. After the PVCs were lost, the "
                 "clients connected to a newly bootstrapped cluster. This recovery discards that cluster's data."
             )
-        if left := [name for old in self.taken if (name := _bound_to(self._report, old.claim))]:
+        if replaced := [name for volume in self.taken if (name := _bound_to(self._report, volume.claim))]:
             yield (
                 hint(
-                    f"The replaced {for_count(len(left), 'volume', 'volumes')} ({', '.join(left)}) "
-                    f"{for_count(len(left), 'is', 'are')} kept in the Released state. After the cluster has been "
+                    f"The replaced {for_count(len(replaced), 'volume', 'volumes')} ({', '.join(replaced)}) "
+                    f"{for_count(len(replaced), 'is', 'are')} kept in the Released state. After the cluster has been "
                     "stable for a few days, delete only the replaced volumes and their disks:",
-                    ShellCommand(f"kubectl delete persistentvolume {' '.join(left)}"),
+                    ShellCommand(f"kubectl delete persistentvolume {' '.join(replaced)}"),
                 )
             )
 
     def give_up(self, plan: StepList) -> None:
-        """Add the step that marks the volumes which the members that a plan gives other data go on without."""
+        """Add a step that marks the unused Released volumes as abandoned if the plan gives their members other data."""
         bound = {step.volume for step in plan if isinstance(step, steps.BindVolume | steps.ReserveVolume)}
-        renewed = {step.node for step in plan if isinstance(step, steps.SetDataAside)}
-        renewed |= {old.pod for old in self.old if old.name in bound}
-        others = (old for old in self.old if old.pod in renewed and old.name not in bound)
-        if passed := [old.name for old in others if not old.given_up]:
-            plan.add(steps.GiveUpVolumes, volumes=passed)
+        changed_pods = {step.node for step in plan if isinstance(step, steps.SetDataAside)}
+        changed_pods |= {volume.pod for volume in self.old if volume.name in bound}
+        others = (volume for volume in self.old if volume.pod in changed_pods and volume.name not in bound)
+        if unused := [volume.name for volume in others if not volume.given_up]:
+            plan.add(steps.GiveUpVolumes, volumes=unused)
 
 
-def without_pods(case: Situation) -> Candidate | None:
-    """Return the option where a person asks for it and the members are no pods."""
+def without_pods(situation: Situation) -> Candidate | None:
+    """Return a blocked candidate if the user requested the reserve method outside a StatefulSet, otherwise None."""
     obstacle = "this method applies only to etcd in a StatefulSet, and no StatefulSet pods were found"
-    return _closed(obstacle) if case.options.way is Way.RESERVE else None
+    return _closed(obstacle) if situation.options.way is Way.RESERVE else None
 
 
 def _closed(obstacle: str, *, hands: tuple[str, ...] = ()) -> Candidate:
@@ -546,7 +592,7 @@ def _nodes(members: Iterable[MemberAssessment]) -> list[str]:
 
 
 def _has_nothing(member: MemberAssessment) -> bool:
-    """Whether it has no claim, or nothing was ever written to it there."""
+    """Return whether the member has no bound PVC or has never stored any data."""
     state = member.node_state.value
     if member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
         return True
@@ -560,24 +606,28 @@ def _raised_to(member: MemberAssessment) -> int:
 
 
 def _may_have_begun_anew(member: MemberAssessment) -> bool:
-    """Whether its data was not restored, and its id is the one that etcd derives from its flags, where those are known."""
+    """Return whether the member could belong to a newly bootstrapped cluster.
+
+    Such a member has no revision bump from a restore. Its ID also matches the ID that etcd derives from its flags, if
+    the flags are known.
+    """
     launch = member.launch
-    own = member.id or (member.data.member_id if member.data else None)
+    actual_id = member.id or (member.data.member_id if member.data else None)
     if _raised_to(member) > UNWRITTEN:
         return False
-    if launch is None or launch.hidden or own is None or not launch.initial_members:
+    if launch is None or launch.hidden or actual_id is None or not launch.initial_members:
         return True
-    return own == member_id(launch.peer_urls, launch.settings.get("initial-cluster-token", "etcd-cluster"))
+    return actual_id == member_id(launch.peer_urls, launch.settings.get("initial-cluster-token", "etcd-cluster"))
 
 
-def why_unfit(step: steps.CheckVolumes, found: Mapping[str, DataState]) -> dict[str, str]:
-    """Return, by node, why etcd must not start on the data that its volumes have turned out to hold."""
-    peeks = {node: data.peek for node, data in found.items() if data.peek is not None}
+def why_unfit(step: steps.CheckVolumes, data_by_node: Mapping[str, DataState]) -> dict[str, str]:
+    """Check the data on the reattached volumes, and return the problem for each node on which etcd must not start."""
+    peeks = {node: data.peek for node, data in data_by_node.items() if data.peek is not None}
     best = max(peeks, key=lambda node: peeks[node].revision, default=None)
-    cluster_id = step.cluster_id or (id_text(found[best].cluster_id or 0) if best else None)
-    listed = step.member_ids or ([id_text(each) for each in peeks[best].peer_urls] if best else [])
+    cluster_id = step.cluster_id or (id_text(data_by_node[best].cluster_id or 0) if best else None)
+    listed = step.member_ids or ([id_text(listed_id) for listed_id in peeks[best].peer_urls] if best else [])
 
-    def why(data: DataState) -> str:
+    def find_problem(data: DataState) -> str:
         if (
             data.is_empty
             or data.is_unused
@@ -598,11 +648,11 @@ def why_unfit(step: steps.CheckVolumes, found: Mapping[str, DataState]) -> dict[
                 f"writes that the cluster (revision {step.serving_revision}) does not have, so the member cannot "
                 "rejoin with this data"
             )
-        if (most := peeks[best or ""].revision) < step.lowest_revision:
+        if (highest_revision := peeks[best or ""].revision) < step.lowest_revision:
             return (
-                f"the data on the volumes (revision {most}) is older than the backups in the store (revision "
-                f"{step.lowest_revision})"
+                f"the data on the volumes (revision {highest_revision}) is older than the backups in the store "
+                f"(revision {step.lowest_revision})"
             )
         return ""
 
-    return {node: told for node, data in found.items() if (told := why(data))}
+    return {node: problem for node, data in data_by_node.items() if (problem := find_problem(data))}

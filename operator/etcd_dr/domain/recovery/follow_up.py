@@ -1,0 +1,214 @@
+"""The tasks that the user must perform after a recovery.
+
+A new cluster has different revisions and may be missing the latest writes. Clients of the old cluster do not detect
+this, so they must be restarted. Otherwise, API servers serve stale objects from their watch caches
+(kubernetes/kubernetes#118501), and kubelets run pods that do not match the restored data
+(kubernetes/kubernetes#131115).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, platform_named, wipe_etcd
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
+from etcd_dr.domain.recovery.new_cluster import NewCluster
+from etcd_dr.domain.recovery.plan import API_SERVER, api_nodes, aside_name
+from etcd_dr.domain.recovery.talos import labels_anywhere
+from etcd_dr.hints import ShellCommand, hint
+
+_ORPHANED_PODS = (
+    "Until the kubelet restarts, pods created after the restore point keep running but do not appear in the API "
+    "(kubernetes/kubernetes#131115)."
+)
+_RESTART_KUBELET = hint(
+    ShellCommand("timeout 60 systemctl restart kubelet"),
+    _ORPHANED_PODS,
+    "To find such pods, compare the output of these commands:",
+    ShellCommand("kubectl get pods -A"),
+    ShellCommand("crictl ps"),
+)
+_KUBERNETES = (
+    (
+        "Restart every kube-apiserver that this recovery did not stop, including those on other machines. Until "
+        "then, they serve stale data from their watch cache (kubernetes/kubernetes#118501)."
+    ),
+    (
+        "Restart kube-controller-manager, kube-scheduler and your applications' operators, so that they reload their "
+        "state. On kubeadm, move their manifests out of /etc/kubernetes/manifests and back."
+    ),
+    (hint("Restart the kubelet on each node, one node at a time:", _RESTART_KUBELET)),
+    hint(
+        "Check leader election leases, service account tokens and webhooks:",
+        ShellCommand("kubectl get leases -A"),
+        ShellCommand("kubectl get events -A"),
+    ),
+)
+_KUBEADM = (
+    (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
+    (
+        "Restart your applications' operators. Also restart every kube-apiserver that this recovery did not stop, "
+        "including those on other machines. Until then, they use stale cached data (kubernetes/kubernetes#118501)."
+    ),
+    hint(
+        "Check for problems with service account tokens and webhooks, and for pods that fail to start:",
+        ShellCommand("kubectl get events -A"),
+        ShellCommand("kubectl get pods -A"),
+    ),
+)
+_TALOS = (
+    (
+        hint(
+            "Restart the kubelet on each node, including workers, one node at a time:",
+            RESTART_KUBELET.format(node="ADDRESS"),
+            _ORPHANED_PODS,
+        )
+    ),
+    (
+        "Restart kube-apiserver, kube-controller-manager and kube-scheduler on nodes that were not rebooted. "
+        "Also restart your applications' operators. Their caches do not match the recovered data "
+        "(kubernetes/kubernetes#118501)."
+    ),
+    (
+        hint(
+            "The wiped nodes have lost their images, pod state and local volumes. Check for pods that fail to start:",
+            ShellCommand("kubectl get pods -A"),
+            ShellCommand("kubectl get events -A"),
+        )
+    ),
+)
+_COMES_BACK = hint(
+    "Keep etcd stopped on any excluded node, because its data belongs to the old cluster.",
+    "When the node is reachable again, run this command to move that data aside and add the node to the new cluster:",
+    ShellCommand("etcd-dr recover run"),
+)
+_MAY_SERVE = hint(
+    "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
+    "change that member.",
+    "Otherwise, keep etcd stopped on that member, because its data belongs to the old cluster.",
+    "To add the member to the new cluster, first add its node to the configuration. Then run this command, which "
+    "moves the member's old data aside:",
+    ShellCommand("etcd-dr recover run"),
+)
+"""Advice for an excluded member whose machine was never inspected. The advice must not put its data at risk."""
+_OWN_RELEASE = hint(
+    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. etcd-dr then uses "
+    "its old settings for the store, the schedule and retention.",
+    "If you upgraded the Helm release after the restore point, repeat the upgrade now. Otherwise, the old retention "
+    "settings may delete snapshots. To see the restored release, run:",
+    ShellCommand("helm list --all-namespaces"),
+)
+_OTHER_CLIENTS = (
+    (
+        "Restart all clients that watch this etcd cluster. Their existing watches fail with 'required revision has "
+        "been compacted'."
+    ),
+)
+
+
+def afterwards(
+    assessment: Assessment,
+    new_cluster: NewCluster | None,
+    recovery_id: str,
+    *,
+    knows_store: bool,
+    emptied: Collection[str] = (),
+    is_restore: bool = False,
+) -> tuple[str, ...]:
+    """Return the tasks that the user must perform after the recovery.
+
+    `new_cluster` is None if the existing cluster is kept. `emptied_nodes` lists the nodes on which the plan moves any
+    old data aside.
+    """
+    cluster = assessment.cluster
+    is_talos = assessment.is_talos
+    leaves_data = any(m.node in emptied and not m.is_empty for m in assessment.members)
+    tasks = _after_new_cluster(assessment, new_cluster) if new_cluster is not None else []
+    if new_cluster is not None and not is_talos and not knows_store:
+        tasks.append(
+            hint(
+                "The store was unavailable when this plan was created, so the new cluster ID may not be registered. "
+                "If new snapshots are rejected because the cluster ID has changed, accept the new ID:",
+                ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
+            )
+        )
+    if is_restore and _stores_kubernetes(assessment):
+        tasks.append(_OWN_RELEASE)
+    if leaves_data:
+        tasks.append(
+            f"The old data is kept next to the new data, with the suffix .{aside_name(recovery_id)}. Delete it after "
+            "the cluster has been stable for a few days."
+        )
+    if any(m.cause is Cause.NO_SPACE for m in assessment.members):
+        tasks.append(
+            hint(
+                "Find out what filled the database. If the quota is too small, increase --quota-backend-bytes. To "
+                "see the database size, run:",
+                ShellCommand("etcd-dr health"),
+            )
+        )
+    tasks.append(
+        hint(
+            "Check that the cluster is healthy:",
+            ShellCommand(f"etcd-dr {'doctor' if is_talos else 'health'} --cluster {cluster}"),
+        )
+    )
+    return tuple(tasks)
+
+
+def _stores_kubernetes(assessment: Assessment) -> bool:
+    if assessment.is_talos or assessment.server is not None or platform_named(assessment.platform).has_kubelet:
+        return True
+    nodes = (member.node_state.value for member in assessment.members)
+    return any(node is not None and API_SERVER in node.writers for node in nodes)
+
+
+def _after_new_cluster(assessment: Assessment, new_cluster: NewCluster) -> list[str]:
+    is_talos = assessment.is_talos
+    has_writers = (
+        any(member.writers for member in new_cluster.planned.members) or platform_named(assessment.platform).has_kubelet
+    )
+    if is_talos:
+        tasks = list(_TALOS)
+    elif api_nodes(assessment, new_cluster.planned.nodes):
+        tasks = list(_KUBEADM)
+    else:
+        tasks = list(_KUBERNETES if has_writers else _OTHER_CLIENTS)
+    if not new_cluster.bump_revision:
+        tasks.insert(
+            0,
+            "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same "
+            "revision numbers again.",
+        )
+    lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
+    # A member without a name never started, so there is no process to keep stopped. Its address may be a typo.
+    nameless = {m.name for m in assessment.members if m.id is not None and m.name == id_text(m.id)}
+    without_node = {m.name for m in assessment.members if not m.node}
+    excluded_groups: dict[tuple[str, str], list[str]] = {}
+    for name, reason in new_cluster.planned.excluded.items():
+        if name not in nameless:
+            advice = _MAY_SERVE if name in without_node else _COMES_BACK
+            excluded_groups.setdefault((reason, "" if is_talos else advice), []).append(name)
+    tasks += [
+        hint(f"Excluded from the new cluster: {', '.join(names)} ({reason}).", advice)
+        for (reason, advice), names in excluded_groups.items()
+    ]
+    if is_talos:
+        if lost:
+            tasks.append(
+                hint(
+                    f"If a member that was declared lost ({lost}) comes back online, it could join the new cluster "
+                    "with outdated data and cause data inconsistency.",
+                    "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
+                    "node before it can reconnect to the other nodes:",
+                    ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
+                )
+            )
+        tasks.append(
+            "The etcd data was copied to this machine before the wipe. To find the copy, look for a `copies` "
+            f"directory under `{assessment.cluster}/recoveries` in the etcd-dr state directory. Delete the copy when "
+            "you no longer need it."
+        )
+    return tasks
