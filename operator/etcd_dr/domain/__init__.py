@@ -1,5 +1,5 @@
-"""Frozen values and pure rules: what etcd-dr knows and decides.
+"""The immutable values and pure decision logic of etcd-dr.
 
-Nothing here reads a clock, a file or a socket; time arrives as an aware UTC `datetime`. The parts live together
-because they speak the same words (docs/concepts/glossary.md) and any of them may be stored or sent as it is.
+Code in this package never reads a clock, a file or a socket. Callers pass the time as a timezone-aware UTC `datetime`.
+The terms are defined in docs/concepts/glossary.md.
 """

@@ -1,27 +1,24 @@
-"""What the name of a backup tells about it: which tool wrote it, when, and whether it is something else than it seems.
+"""Parses backup file names to find the tool that wrote a backup and the time it was taken.
 
-A name is a hint. It gives an imported snapshot its time and its platform, and explains what cannot be used; what the
-file is, its bytes say (file_kind.py).
+A name is only a hint. The file's format is always detected from its content (`domain/watched/file_kind.py`).
+The following naming schemes are recognized:
 
-    etcd-snapshot-<node>-<unix>[.zip]              k3s and rke2 (on-demand-… when asked for by hand)
-    <RFC 3339>_etcd[.zip]                          rke
-    <RFC 3339>-<number>/etcd.backup[.gz]           kops (etcd-manager): the time is the folder's
+    etcd-snapshot-<node>-<unix>[.zip]              k3s and RKE2 (on-demand-… for manual snapshots)
+    <RFC 3339>_etcd[.zip]                          RKE
+    <RFC 3339>-<number>/etcd.backup[.gz]           kops (etcd-manager)
     snapshot_<date>_<time>[__POSSIBLY_DIRTY__].db  OpenShift's cluster-backup.sh
-    Full-<first>-<last revision>-<unix>[.gz]       etcd-backup-restore; Incr-… are deltas, Chunk-… parts of one
+    Full-<first>-<last revision>-<unix>[.gz]       etcd-backup-restore (Incr-… for deltas, Chunk-… for upload parts)
     <cluster>-<RFC 3339>.snap[.zst][.age]          talos-backup
-    <file>.part                                    etcdctl and talosctl while they write
+    <file>.part                                    incomplete output of etcdctl and talosctl
 
-Other names, of files and of folders, may tell a time all the same (`time_in_name`), whoever gave them:
-- Read are a date with a time of day (`2020-10-15T15:35:35Z`, `2024-01-31_030000`, `20240131-0300`, `20240131030000`),
-  Unix seconds, and a date alone. Day, month and year may stand in any order (`31-01-2024`,
-  `Wed Jan 31 03:00:00 UTC 2024`): they are put into one first.
-- What can be read in two ways, or lacks a part, is a `HalfDate`: 04-05-2024, 240131, 2024-01, Wednesday. It tells no
-  time, but it can contradict another clue.
-- What carried a name may have changed it: `:` became `%3A`, `_`, `-`, `.` or a look-alike, and a copy got ` (1)`.
-- Of two times the earlier one counts: a backup is copied, renamed and restored after it was taken, never before.
-- A missing zone is UTC, a date alone the beginning of that day; `assumption` says so. What several files say together
-  is better: where their names keep a steady distance from their dates, that is a time zone (`clocks_of`).
-- Long hexadecimal words are identifiers and tell nothing.
+Any other file or folder name is searched for a timestamp:
+
+- Unix times and dates with an optional time of day are accepted, such as `2024-01-31_030000`, `20240131-0300`,
+  `31-01-2024` and `Wed Jan 31 03:00:00 UTC 2024`. Long hexadecimal strings are treated as IDs and ignored.
+- An ambiguous or incomplete date becomes a `PartialDate`, which is only used to cross-check other evidence.
+- If a name contains two times, the earlier time is used, because a backup is copied or renamed after it is taken.
+- The time zone defaults to UTC, and the time of day to midnight. For a series of files, `infer_utc_offsets` can
+  derive the time zone from their modification times.
 """
 
 from __future__ import annotations
@@ -39,7 +36,7 @@ _OFFSETS = sorted(
     timedelta(minutes=minutes)
     for minutes in (*range(-12 * 60, 15 * 60, 60), -570, -210, -150, 210, 270, 330, 345, 390, 525, 570, 630, 765, 825)
 )
-"""By how much the clocks of the world are ahead of UTC."""
+"""The UTC offsets of all time zones."""
 _WRITTEN_WITHIN = timedelta(minutes=15)
 _CLOCKS_DIFFER = timedelta(minutes=1)
 _FAR_APART = timedelta(minutes=30)
@@ -47,13 +44,13 @@ _ONE_HOUR = timedelta(hours=1)
 _ONE_DAY = timedelta(days=1)
 
 EARLIEST = datetime(2013, 7, 28, tzinfo=UTC)
-"""etcd's first release: no snapshot is older."""
+"""The date of the first etcd release. No snapshot can be older."""
 DAY_AND_ZONE = timedelta(hours=26)
-"""How far a day without a time and a zone may be ahead of the truth."""
+"""The maximum error of a date that has no time of day and no time zone."""
 
 _ESCAPE = re.compile(r"%([2-7][0-9A-Fa-f])")
 _MARKS = str.maketrans(
-    dict.fromkeys("：﹕ː∶꞉\uf03a时時", ":")  # noqa: RUF001 - what Windows, Samba and clouds put for it
+    dict.fromkeys("：﹕ː∶꞉\uf03a时時", ":")  # noqa: RUF001 - Windows, Samba and cloud drives substitute these for a colon
     | dict.fromkeys("\u2010\u2011\u2012\u2013\u2014\u2212年月", "-")
     | {"日": "_"}
 )
@@ -65,7 +62,7 @@ _IDENTIFIER = re.compile(
 )
 _UNIX = re.compile(r"(?<!\d)(1[3-9]\d{8})(?:\d{3}){0,3}(?![0-9A-Za-z])", re.ASCII)
 _JOB = re.compile(r"-(2[2-9]\d{6}|3\d{7})-[a-z0-9]{5}(?![0-9A-Za-z])", re.ASCII)
-"""The pod of a CronJob, whose job is named after the minute of its schedule, counted from 1970."""
+"""Matches the name of a CronJob's pod, which contains the scheduled time in minutes since the Unix epoch."""
 ZONES = {"Z": 0, "UTC": 0, "GMT": 0, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "JST": 9} | {
     "EST": -5,
     "EDT": -4,
@@ -75,7 +72,7 @@ ZONES = {"Z": 0, "UTC": 0, "GMT": 0, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "
     "PST": -8,
     "PDT": -7,
 }
-"""Hours from UTC. CST and IST are not here: each is the time of several countries."""
+"""UTC offsets in hours. CST and IST are omitted because they are ambiguous."""
 _DATE = re.compile(
     r"(?<!\d)(?P<year>20\d\d)(?P<mark>[-_.: ]?)(?P<month>\d\d|(?<=\D)\d)(?P=mark)(?P<day>\d\d|(?<=\D)\d(?!\d))"
     r"(?:(?P<between>[ _.,@-]{0,3}(?:T|at[ _-])?[_-]?)(?P<hour>\d\d|\d(?=[:._-]\d\d))"
@@ -85,14 +82,14 @@ _DATE = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 _FLAGS = re.ASCII | re.IGNORECASE
-"""Of the patterns below. They are rarely needed, and compiled when they are."""
+"""The flags for the patterns below, which are rarely needed and therefore compiled on first use."""
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 GERMAN_MONTHS = {"mär": "mar", "mai": "may", "okt": "oct", "dez": "dec"}
 _MONTH = (
     r"(?:jan(?:uary?)?|feb(?:ruary?)?|mar(?:ch)?|apr(?:il)?|ma[iy]|jun[ei]?|jul[iy]?|aug(?:ust)?|sept?(?:ember)?"
     r"|o[ck]t(?:ober)?|nov(?:ember)?|de[cz](?:ember)?)(?![a-z])"
 )
-"""English and German, whose short forms are much the same."""
+"""Matches English and German month names and their abbreviations."""
 _DAY_AND_MONTH = (
     rf"(?:(?<!\d)(?P<day>\d\d?)(?:st|nd|rd|th)?[ ._-]{{0,2}}(?P<month>{_MONTH})"
     rf"|(?<![a-z])(?P<month_>{_MONTH})[ ._-]{{0,2}}(?P<day_>\d\d?)(?!\d)(?:st|nd|rd|th)?)"
@@ -104,26 +101,33 @@ _WORDED = (
 _YEAR_AND_WORD = rf"(?<!\d)(?P<year>20\d\d)[ ._-]?(?P<month>{_MONTH})[ ._-]?(?P<day>\d\d?)(?!\d)"
 _YEAR_LAST = r"(?<!\d)(?<!\d[-_.])(?:(\d\d?)([-_.: ])(\d\d?)\2|(\d\d)(\d\d))(20\d\d)(?=(?:\d{4}(?:\d\d)?)?(?!\d))"
 _SHORT_YEAR = (
-    # Neither a part of an address nor of a version: 10-12-16-20, v20.10.17.
-    r"(?<![0-9A-Za-z])(?<!\d[-_.])(\d\d)([-_.]?)(\d\d)\2(\d\d)(?=(?:\d{4}(?:\d\d)?)?(?![0-9A-Za-z]))(?!\2\d{1,3}(?!\d|\2\d))"
+    # The lookarounds exclude IP addresses and versions, such as 10-12-16-20 and v20.10.17.
+    r"(?<![0-9A-Za-z])(?<!\d[-_.])(\d\d)([-_.]?)(\d\d)\2(\d\d)"
+    r"(?=(?:\d{4}(?:\d\d)?)?(?![0-9A-Za-z]))(?!\2\d{1,3}(?!\d|\2\d))"
 )
 _YEAR = r"(?<![0-9.])(20\d\d)(?:[-_.]?(0[1-9]|1[0-2])|[0-3]\d\d)?(?!\d)"
 _MONTH_ALONE = rf"(?<![a-z])({_MONTH})(?=[^0-9a-z]*(?:\.[a-z]\w*)*$)"
-_DAY_OF_YEAR = _DAY_AND_MONTH
 _WEEKDAY = (
-    r"(?<![0-9a-z])(?:(mon)(?:day)?|(tue)(?:s(?:day)?)?|(wed)(?:nesday)?|(thu)(?:rs(?:day)?)?|(fri)(?:day)?|(sat)(?:urday)?"
+    r"(?<![0-9a-z])(?:(mon)(?:day)?|(tue)(?:s(?:day)?)?|(wed)(?:nesday)?|(thu)(?:rs(?:day)?)?"
+    r"|(fri)(?:day)?|(sat)(?:urday)?"
     r"|(sun)(?:day)?)(?![0-9a-z])"
 )
 _PART_OF_DATE = rf"(?:[a-z]+=|[ymdh])?(\d[\d_-]*|\d\d?\.\d\d?\.20\d\d)|({_MONTH})"
 _INSIDE_A_MEMBER = ("member", "snap")
-"""The folders that etcd makes itself, between a member's data directory and its database."""
-_NEAR_FOLDERS, _DATE_FOLDERS = 2, 4
-"""How far above a file a folder's name still speaks of it, alone or as one part of year/month/day/hour."""
+"""The folders that etcd creates between a member's data directory and its database file."""
+_MAX_DATED_FOLDERS = 2
+"""The number of parent folders whose names are searched for a complete date."""
+_MAX_DATE_PART_FOLDERS = 4
+"""The number of parent folders that can form a date together, as in year/month/day/hour."""
 
 
 @dataclass(frozen=True, slots=True)
 class NamedTime:
-    """`moment` is aware, and exact only where `assumption` is empty. `is_day`: no time of day is known."""
+    """A timezone-aware timestamp that was parsed from a file or folder name.
+
+    `assumption` describes any guess that the parser made, and is empty for an exact time. `is_date_only` is true if the
+    time of day is unknown.
+    """
 
     moment: datetime
     assumption: str = ""
@@ -132,33 +136,33 @@ class NamedTime:
 
 @dataclass(frozen=True, slots=True)
 class HalfDate:
-    """What a name says of a day without telling which one: `said` as it stands there, and its readings.
+    """An ambiguous or incomplete date in a name, such as `04-05-2024`, `2024-01` or `Wednesday`.
 
-    Each is a year, a month, a day and a weekday (0: Monday); None: not said.
+    Each interpretation is a tuple of year, month, day and weekday (0 is Monday), with None for unspecified parts.
     """
 
     said: str
     readings: tuple[tuple[int | None, int | None, int | None, int | None], ...]
 
     def allows(self, moment: datetime) -> bool:
-        """Tell whether it may be this moment, on a clock of any zone."""
+        """Return whether `timestamp` matches one of the interpretations in any time zone."""
         days = [moment + timedelta(hours=hours) for hours in (-12, 0, 14)]
-        told = [(day.year, day.month, day.day, day.weekday()) for day in days]
+        local_dates = [(day.year, day.month, day.day, day.weekday()) for day in days]
         return any(
-            all(part in (None, true) for part, true in zip(reading, day, strict=True))
-            for reading in self.readings
-            for day in told
+            all(part in (None, actual) for part, actual in zip(interpretation, day, strict=True))
+            for interpretation in self.readings
+            for day in local_dates
         )
 
 
 def original_name(name: str) -> str:
-    """Return a name as it was before browsers, file systems and copies changed it."""
+    """Undo the changes that browsers and file systems make to a name, such as `%3A` for `:` or an appended ` (1)`."""
     unescaped = _ESCAPE.sub(lambda match: chr(int(match[1], 16)), name).translate(_MARKS)
     return _COPY.sub("", unescaped)
 
 
 def time_in_name(name: str) -> NamedTime | None:
-    """Return the time that the name of one file or folder tells, or None."""
+    """Return the timestamp in a file or folder name, or None if the name contains no complete date."""
     text = _in_order(name)
     return min(
         (*_unix_times(text), *_job_times(text), *_dates(text)),
@@ -168,74 +172,86 @@ def time_in_name(name: str) -> NamedTime | None:
 
 
 def clocks_of(files: Sequence[tuple[datetime, datetime]]) -> list[timedelta]:
-    """Return by how much the clock was ahead of UTC that gave each file its name; 0 where that cannot be told.
+    """Infer the UTC offset of the time in each file's name, or zero if it cannot be determined.
 
-    `files` are of one series, in order: the time in the name, read as UTC, and the date of the file. Two neighbours at
-    the same distance tell a zone. Files that were copied together do not have that: their dates lie together, and their
-    names apart.
+    `files` is one backup series in chronological order. Each item is the time in the name, read as UTC, and the
+    modification time. An offset is accepted if two neighboring files agree on it. Files that were copied together do
+    not agree, because their modification times are close while the times in their names are far apart.
     """
-    offsets = [_offset_between(named, written) for named, written in files]
+    offsets = [_offset_between(named_at, modified_at) for named_at, modified_at in files]
     steady = [
-        offset is not None and offset in (_next_one(files, offsets, at, step=-1), _next_one(files, offsets, at, step=1))
-        for at, offset in enumerate(offsets)
+        offset is not None
+        and offset in (_next_one(files, offsets, index, step=-1), _next_one(files, offsets, index, step=1))
+        for index, offset in enumerate(offsets)
     ]
-    clock = next((offset for offset, is_steady in zip(offsets, steady, strict=True) if is_steady), None) or timedelta()
-    found = []
+    current_offset = (
+        next((offset for offset, is_steady in zip(offsets, steady, strict=True) if is_steady), None) or timedelta()
+    )
+    inferred = []
     for offset, is_steady in zip(offsets, steady, strict=True):
-        clock = offset if is_steady and offset is not None else clock
-        found.append(clock)
-    if any(steady) and offsets[-1] is not None and abs(offsets[-1] - clock) <= _ONE_HOUR:
-        found[-1] = offsets[-1]  # the first one since the clock went forward or back
-    return found
+        current_offset = offset if is_steady and offset is not None else current_offset
+        inferred.append(current_offset)
+    if any(steady) and offsets[-1] is not None and abs(offsets[-1] - current_offset) <= _ONE_HOUR:
+        inferred[-1] = offsets[-1]  # This may be the first file after a daylight saving time change.
+    return inferred
 
 
-def _offset_between(named: datetime, written: datetime) -> timedelta | None:
-    """Return the zone of a clock that gave this name just before the file was written; None: there is none."""
-    ahead = named - written
-    offset = next((each for each in _OFFSETS if each >= ahead - _CLOCKS_DIFFER), None)
+def _offset_between(named_at: datetime, modified_at: datetime) -> timedelta | None:
+    """Return the UTC offset that places `named_at` shortly before `modified_at`, or None if no time zone does."""
+    ahead = named_at - modified_at
+    offset = next((candidate for candidate in _OFFSETS if candidate >= ahead - _CLOCKS_DIFFER), None)
     return offset if offset is not None and offset - ahead <= _WRITTEN_WITHIN else None
 
 
 def _next_one(
-    files: Sequence[tuple[datetime, datetime]], offsets: Sequence[timedelta | None], at: int, *, step: int
+    files: Sequence[tuple[datetime, datetime]], offsets: Sequence[timedelta | None], index: int, *, step: int
 ) -> timedelta | None:
-    """Return the offset of the next file, or the one before, that is so far away that both cannot
-    have been copied at once."""
-    others = range(at + step, len(files) if step > 0 else -1, step)
-    return next((offsets[each] for each in others if abs(files[each][0] - files[at][0]) >= _FAR_APART), None)
+    """Return the UTC offset of the nearest file in the direction of `step`, or None if it is unknown.
+
+    Files with nearly the same time in their names are skipped, because they would also agree if they were copied
+    together.
+    """
+    others = range(index + step, len(files) if step > 0 else -1, step)
+    return next((offsets[other] for other in others if abs(files[other][0] - files[index][0]) >= _FAR_APART), None)
 
 
 def clocks_of_days(files: Sequence[tuple[datetime, datetime]]) -> list[timedelta]:
-    """Return the same as `clocks_of` for names that tell a day alone. West of Greenwich an evening is
-    the next day in UTC.
+    """Infer the UTC offset of each file in a series whose names contain only a date.
 
-    A file that was written hours after its day had ended counts as one of that evening where a neighbouring day has
-    such dates, too, and both were not written together.
+    West of Greenwich, an evening backup is written on the next day in UTC. A late modification time is attributed to
+    the time zone only if a neighboring day also has a plausible modification time, and the two files were not written
+    together.
     """
-    last = {day: max(written for _, written in of_day) for day, of_day in groupby(files, key=itemgetter(0))}
-    days = list(last)
-    clocks = {}
-    for at, day in enumerate(days):
-        others = [
-            other for other in (*days[max(at - 1, 0) : at], *days[at + 1 : at + 2]) if _is_of_day(other, last[other])
+    last_modified = {
+        day: max(modified_at for _, modified_at in day_files) for day, day_files in groupby(files, key=itemgetter(0))
+    }
+    days = list(last_modified)
+    offsets = {}
+    for index, day in enumerate(days):
+        neighbors = [
+            other
+            for other in (*days[max(index - 1, 0) : index], *days[index + 1 : index + 2])
+            if _is_of_day(other, last_modified[other])
         ]
-        late = last[day] - day - _ONE_DAY
-        is_evening = _is_of_day(day, last[day]) and any(abs(last[day] - last[other]) >= _FAR_APART for other in others)
-        clocks[day] = -_ONE_HOUR * ceil(late / _ONE_HOUR) if is_evening and late > timedelta() else timedelta()
-    return [clocks[day] for day, _ in files]
+        delay = last_modified[day] - day - _ONE_DAY
+        is_evening = _is_of_day(day, last_modified[day]) and any(
+            abs(last_modified[day] - last_modified[other]) >= _FAR_APART for other in neighbors
+        )
+        offsets[day] = -_ONE_HOUR * ceil(delay / _ONE_HOUR) if is_evening and delay > timedelta() else timedelta()
+    return [offsets[day] for day, _ in files]
 
 
-def _is_of_day(day: datetime, written: datetime) -> bool:
-    return timedelta() <= written - day < _ONE_DAY - _OFFSETS[0]
+def _is_of_day(day: datetime, modified_at: datetime) -> bool:
+    return timedelta() <= modified_at - day < _ONE_DAY - _OFFSETS[0]
 
 
 def series_of(name: str) -> str:
-    """Return what the names of one series of backups have in common: all but numbers, months and weekdays."""
+    """Return a key that all names in a backup series share, by masking numbers, months and weekdays."""
     return re.sub(rf"\d+|(?<![a-z]){_MONTH}|{_WEEKDAY}", "0", name, flags=_FLAGS)
 
 
 def half_date_in_name(name: str) -> HalfDate | None:
-    """Return what a name that tells no time says of one."""
+    """Return the first ambiguous or incomplete date in a name, or None."""
     return next(_half_dates(_in_order(name)), None)
 
 
@@ -247,12 +263,12 @@ def _half_dates(text: str) -> Iterator[HalfDate]:
         second = int(match[3])
         third = int(match[4])
         orders = ((first, second, third), (third, second, first), (third, first, second))
-        days = {day for year, month, day_ in orders if (day := _day(2000 + year, month, day_))}
+        days = {day for year, month, day_of_month in orders if (day := _day(2000 + year, month, day_of_month))}
         if days:
             yield HalfDate(match[0], tuple((day.year, day.month, day.day, None) for day in sorted(days)))
     if match := re.search(_YEAR, text, _FLAGS):
         yield HalfDate(match[0], ((int(match[1]), int(match[2]) if match[2] else None, None, None),))
-    if match := re.search(_DAY_OF_YEAR, text, _FLAGS):
+    if match := re.search(_DAY_AND_MONTH, text, _FLAGS):
         yield HalfDate(match[0], ((None, _month_of(match), int(match["day"] or match["day_"]), None),))
     if match := re.search(_MONTH_ALONE, text, _FLAGS):
         yield HalfDate(match[0], ((None, _month_number(match[1]), None, None),))
@@ -261,32 +277,35 @@ def _half_dates(text: str) -> Iterator[HalfDate]:
 
 
 def time_in_folders(folders: Sequence[str]) -> NamedTime | None:
-    """Return the time that the folders above a file tell; the outermost comes first, and the nearest
-    that tells one counts.
+    """Return the timestamp in the names of a file's parent folders, or None.
 
-    kops keeps each backup as `2020-10-15T15:35:35Z-000001/etcd.backup.gz`, people as `2024/01/31/etcd.db`.
+    `folders` is ordered from outermost to innermost, and the innermost match is used. A date can be in a single name,
+    as in `2020-10-15T15:35:35Z-000001/`, or span several names, as in `2024/01/31/`.
     """
-    near = _near(folders)
-    return next((time for name in (_calendar(near), *near[:_NEAR_FOLDERS]) if (time := time_in_name(name))), None)
+    parents = _near(folders)
+    for name in (_calendar(parents), *parents[:_MAX_DATED_FOLDERS]):
+        if time := time_in_name(name):
+            return time
+    return None
 
 
 def half_date_in_folders(folders: Sequence[str]) -> HalfDate | None:
-    """Return what folders that tell no time say of one. Only names that are nothing but dates count."""
+    """Return the partial date that a file's parent folders form, such as `2024/01`, or None."""
     return half_date_in_name(_calendar(_near(folders)))
 
 
 def _near(folders: Sequence[str]) -> list[str]:
-    return [name for name in folders if name not in _INSIDE_A_MEMBER][::-1][:_DATE_FOLDERS]
+    return [name for name in folders if name not in _INSIDE_A_MEMBER][::-1][:_MAX_DATE_PART_FOLDERS]
 
 
-def _calendar(near: Sequence[str]) -> str:
-    """Return the date that folders spell together: `2024/01/31`, `year=2024/month=01/day=31`."""
-    parts = takewhile(bool, (re.fullmatch(_PART_OF_DATE, name, _FLAGS) for name in near))
+def _calendar(parents: Sequence[str]) -> str:
+    """Join folder names such as `2024/01/31` or `year=2024/month=01/day=31` into one date string."""
+    parts = takewhile(bool, (re.fullmatch(_PART_OF_DATE, name, _FLAGS) for name in parents))
     return "-".join([part[1] or part[2] for part in parts if part][::-1])
 
 
 def _in_order(name: str) -> str:
-    """Return a name whose dates begin with the year, as far as there is one reading, and without identifiers."""
+    """Rewrite the unambiguous dates in a name as year-month-day, and mask hexadecimal IDs."""
     text = _IDENTIFIER.sub("#", original_name(name))
     if any(month in text.lower() for month in (*MONTHS, *GERMAN_MONTHS)):
         for pattern in (_YEAR_AND_WORD, _WORDED):
@@ -316,7 +335,7 @@ def _month_number(name: str) -> int:
 
 
 def _days_of(match: re.Match[str]) -> list[datetime]:
-    """Return the days that two numbers before a year may mean."""
+    """Return the valid dates that result from reading the match as day-month-year and as month-day-year."""
     first = int(match[1] or match[4])
     second = int(match[3] or match[5])
     return sorted({day for pair in ((first, second), (second, first)) if (day := _day(int(match[6]), *pair))})
@@ -332,8 +351,8 @@ def _day(year: int, month: int, day: int) -> datetime | None:
 
 def _unix_times(text: str) -> Iterator[NamedTime]:
     for match in _UNIX.finditer(text):
-        if (moment := _from_unix(match[1])) is not None:
-            yield NamedTime(moment)
+        if (timestamp := _from_unix(match[1])) is not None:
+            yield NamedTime(timestamp)
 
 
 def _job_times(text: str) -> Iterator[NamedTime]:
@@ -360,66 +379,71 @@ def _with_hour(midnight: datetime, match: re.Match[str]) -> NamedTime | None:
     zone = (match["zone"] or "").strip(" _").upper()
     if (hours := ZONES.get(zone.lstrip("-"))) is not None:
         return NamedTime(local - timedelta(hours=hours))
-    # `-0001` behind a time without a T is more likely a number than a zone.
+    # Without the T separator, a suffix such as `-0001` is more likely a sequence number than a UTC offset.
     if zone.startswith("+") or (zone and match["between"].upper() == "T"):
         hours = int(zone[1:3])
         minutes = int(zone[-2:])
         if hours <= 14 and minutes in (0, 30, 45):
             offset = timedelta(hours=hours, minutes=minutes)
             return NamedTime(local.replace(tzinfo=timezone(-offset if zone[0] == "-" else offset)).astimezone(UTC))
-    # Two digits behind a day may be the hour, or count the backups of that day: their order is the same.
+    # Two digits after a date may be the hour or a sequence number. Both sort in the same order.
     return NamedTime(local, "the time is in UTC", is_day=not match["minute"])
 
 
 @dataclass(frozen=True, slots=True)
 class NameFacts:
-    """What a file name tells. `platform` is a word for the manifest; `taken_at` is aware, and exact only where
-    `assumption` is empty; where it `is_rough`, only a day is known, or a folder told it. `half_date` is what a name
-    without a time says of one. `unusable` says why a file of this name is no whole snapshot, `advice` what to do."""
+    """The information that can be derived from the name of a backup file."""
 
     platform: str = "etcd"
+    """The platform to record in the manifest."""
     taken_at: datetime | None = None
     assumption: str = ""
+    """A description of the guess that `taken_at` depends on. Empty if the time is exact."""
     is_rough: bool = False
+    """Whether `taken_at` is only a date or comes from a folder name."""
     half_date: HalfDate | None = None
     node: str | None = None
     last_revision: int | None = None
     warning: str = ""
     unusable: str = ""
+    """The reason why a file with this name cannot be imported, if any. `advice` suggests an alternative."""
     advice: str = ""
 
     def by_clock(self, ahead: timedelta) -> NameFacts:
-        """Return it as a clock gave it that was ahead of UTC; an exact time, or a day, stays what it is."""
+        """Return a copy in which `taken_at` is interpreted as local time at the given UTC offset.
+
+        The time is unchanged if it is already exact or if `is_approximate` is set.
+        """
         if self.taken_at is None or not self.assumption or self.is_rough or not ahead:
             return self
         return replace(self, taken_at=self.taken_at - ahead, assumption=f"the time is in {timezone(ahead)}")
 
 
 def read_file_name(path: str) -> NameFacts:
-    """Return what the name of a file tells, and the folders above it, as many as `path` has."""
+    """Parse the name of a backup file, including any parent folders in `path`."""
     *folders, name = path.split("/")
-    known = _known_name("/".join([*folders[-1:], name]), _IN_FOLDERS) or _known_name(name, _NAMES) or NameFacts()
-    if known.taken_at is not None or known.unusable:
-        return known
+    parsed = _known_name("/".join([*folders[-1:], name]), _IN_FOLDERS) or _known_name(name, _NAMES) or NameFacts()
+    if parsed.taken_at is not None or parsed.unusable:
+        return parsed
     if (time := time_in_name(name)) is not None:
-        return replace(known, taken_at=time.moment, assumption=time.assumption, is_rough=time.is_day)
-    if (half := half_date_in_name(name)) is not None:
-        return replace(known, half_date=half)
+        return replace(parsed, taken_at=time.moment, assumption=time.assumption, is_rough=time.is_day)
+    if (partial_date := half_date_in_name(name)) is not None:
+        return replace(parsed, half_date=partial_date)
     if name[:1].isdigit():
         folders.append(name.partition(".")[0])  # 2024/01/31.db
     if (time := time_in_folders(folders)) is not None:
         return replace(
-            known, taken_at=time.moment, assumption="the directory name contains the backup date", is_rough=True
+            parsed, taken_at=time.moment, assumption="the directory name contains the backup date", is_rough=True
         )
-    return replace(known, half_date=half_date_in_folders(folders))
+    return replace(parsed, half_date=half_date_in_folders(folders))
 
 
-def _known_name(name: str, names: _Names) -> NameFacts | None:
-    original = original_name(name)
-    for pattern, found in names:
-        match = re.fullmatch(pattern, original, re.ASCII)
+def _known_name(name: str, schemes: _Names) -> NameFacts | None:
+    normalized = original_name(name)
+    for pattern, parser_or_result in schemes:
+        match = re.fullmatch(pattern, normalized, re.ASCII)
         if match:
-            return found if isinstance(found, NameFacts) else found(match)
+            return parser_or_result if isinstance(parser_or_result, NameFacts) else parser_or_result(match)
     return None
 
 
@@ -467,7 +491,7 @@ _ENVELOPES = r"(?:\.(?:gz|zst|xz|bz2|age|zip|enc))*"
 _Names = tuple[tuple[str, Callable[[re.Match[str]], NameFacts] | NameFacts], ...]
 
 _IN_FOLDERS: _Names = ((rf"{_RFC_3339}-\d{{6}}/etcd\.backup{_ENVELOPES}", partial(_in_rfc3339, platform="kops")),)
-"""Names that tell something together with that of their folder."""
+"""The naming schemes that include the parent folder."""
 
 _NAMES: _Names = (
     (
@@ -520,5 +544,5 @@ _NAMES: _Names = (
 
 
 def _from_unix(text: str) -> datetime | None:
-    moment = datetime.fromtimestamp(int(text), UTC)
-    return moment if moment >= EARLIEST else None
+    timestamp = datetime.fromtimestamp(int(text), UTC)
+    return timestamp if timestamp >= EARLIEST else None

@@ -1,12 +1,7 @@
-"""What a cluster is made of: members, versions, the arithmetic of quorum, and which of etcd's programs fit a version.
+"""The members of an etcd cluster, their status, and quorum arithmetic.
 
-- Ids are etcd's 64-bit unsigned integers; people and stored JSON see them as lowercase hex, as etcdctl prints them
-  (`id_text`), because JSON numbers lose bits past 2^53.
-- Two defects and one restriction of released versions decide how far a member may be trusted; each rule names its fix.
-- The tool that restores, the server that runs on the result and the snapshot belong to one minor version: newer records
-  may be unknown to an older tool, and older files lack what a newer server asks for (etcd #13070). Of several, the
-  newest.
-- Every flag of etcd's programs can be set by a variable, so none of those is passed on.
+Member and cluster IDs are unsigned 64-bit integers. They are displayed and stored as lowercase hexadecimal strings,
+because JSON numbers lose precision above 2^53.
 """
 
 from __future__ import annotations
@@ -17,49 +12,51 @@ from dataclasses import dataclass
 from typing import Literal
 
 DEFAULT_QUOTA_BYTES = 2 << 30
-"""How large a member's database may become where nothing else is set (server/embed/config.go).
-Kubeadm and Talos set nothing."""
+"""etcd's default database size limit (server/embed/config.go). kubeadm and Talos do not override it."""
 FEWEST_WITH_TOLERANCE = 3
-"""Of fewer voters none may fail."""
+"""The smallest number of voters that can tolerate a failure."""
 NEARLY_FULL = 0.95
-"""The share of its quota above which a database counts as full: the next writes would raise the alarm."""
+"""The fraction of the quota at which a database is treated as full, because it is about to raise the NOSPACE alarm."""
 LEFT_BY_34 = (
     "etcdctl 3.4 does not remove the old members from the restored database. Before you upgrade to etcd 3.6, start "
     "each member once with etcd 3.5.26 or a later 3.5 release"
 )
-"""What to know after a restore by its own hand; ours writes the members anew (adapters/etcd_programs.py)."""
+"""A warning for manual restores. When etcd-dr restores, it rewrites the member list (adapters/etcd_programs.py)."""
 _VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?:[-+].*)?", re.ASCII)
 
 
 def outgrows_default_quota(size_bytes: int, *, snapshot_bytes: int) -> bool:
-    """Whether only the changes take a database above the default quota: a larger snapshot had a larger quota."""
+    """Return whether replaying changes on a snapshot made the database too large for the default quota.
+
+    If the snapshot was already that large, the cluster must have a larger quota, so the result is False.
+    """
     return snapshot_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL <= size_bytes
 
 
 def id_text(value: int) -> str:
-    """Return an etcd id as etcdctl prints it: lowercase hex without leading zeros."""
+    """Format an etcd ID as etcdctl does, in lowercase hexadecimal without leading zeros."""
     return f"{value:x}"
 
 
 def parse_id_text(text: str | None) -> int | None:
-    """Return the id that `text` spells, or None for what is not an id: stored records are hostile input."""
+    """Parse a hexadecimal etcd ID from untrusted input, or return None if it is invalid."""
     digits = text or ""
     return int(digits, 16) if 0 < len(digits) <= 16 and set(digits) <= set("0123456789abcdef") else None
 
 
 def quorum_size(voters: int) -> int:
-    """Return how many voters must agree: floor(voters / 2) + 1 (Raft). 0 voters have no quorum: returns 1."""
+    """Return the number of voters that form a raft majority. The result is 1 if there are no voters."""
     return voters // 2 + 1
 
 
 def fault_tolerance(*, voters: int, healthy: int) -> int:
-    """Return how many more voters may fail before quorum is lost; negative when it is lost already."""
+    """Return how many more voters can fail without losing quorum. The result is negative if quorum is already lost."""
     return healthy - quorum_size(voters)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Member:
-    """One member, as etcd lists or stores it. `name` is empty for one that was added and never started."""
+    """A member of an etcd cluster. `name` is empty if the member was added but never started."""
 
     id: int
     name: str
@@ -69,33 +66,35 @@ class Member:
 
     @property
     def label(self) -> str:
-        """The name, or the id where the member never started."""
+        """The member's name, or its ID if it never started."""
         return self.name or id_text(self.id)
 
 
 @dataclass(frozen=True, slots=True)
 class MemberList:
-    """The members as one member sees them, in order of id."""
+    """The cluster membership as reported by one member, sorted by ID."""
 
     cluster_id: int
     members: tuple[Member, ...]
 
     @property
     def voters(self) -> tuple[Member, ...]:
-        return tuple(m for m in self.members if not m.is_learner)
+        return tuple(member for member in self.members if not member.is_learner)
 
     @property
     def learners(self) -> tuple[Member, ...]:
-        return tuple(m for m in self.members if m.is_learner)
+        return tuple(member for member in self.members if member.is_learner)
 
     def by_id(self, member_id: int) -> Member | None:
-        """Return the member with this id, or None."""
-        return next((m for m in self.members if m.id == member_id), None)
+        return next((member for member in self.members if member.id == member_id), None)
 
 
 @dataclass(frozen=True, slots=True)
 class Alarm:
-    """An alarm that a member raised. `kind` is NOSPACE or CORRUPT (rpc.proto, AlarmType), or has the type's number."""
+    """An alarm raised by a member.
+
+    `kind` is NOSPACE or CORRUPT (rpc.proto, AlarmType). For an unknown type, it contains the type's number.
+    """
 
     member_id: int
     kind: str
@@ -103,20 +102,17 @@ class Alarm:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """A member's answer to Maintenance.Status. Sizes are bytes; `None` means that this etcd does not say it.
-
-    `leader_id` 0 means that the member knows no leader. `raft_index` is the committed index. `downgrade_to`: the minor
-    that a downgrade was enabled to; None also before etcd 3.6, which does not tell. `via_proxy`: a gRPC proxy selected the
-    member, and may select another member for the next request.
-    """
+    """A member's response to Maintenance.Status. A field is None if the member's etcd version does not report it."""
 
     cluster_id: int
     member_id: int
     revision: int
     raft_term: int
     raft_index: int
+    """The index of the last committed entry."""
     raft_applied_index: int
     leader_id: int
+    """The leader's member ID, or 0 if the member has no leader."""
     version: str
     db_size_bytes: int
     db_in_use_bytes: int | None
@@ -125,17 +121,19 @@ class MemberStatus:
     storage_version: str | None = None
     db_quota_bytes: int | None = None
     downgrade_to: str | None = None
+    """The target minor version, if a downgrade is enabled. Only etcd 3.6 and later report it."""
     via_proxy: bool = False
+    """Whether a gRPC proxy selected the member. The proxy may select another member for the next request."""
 
     @property
     def is_leader(self) -> bool:
         return self.leader_id == self.member_id and self.leader_id != 0
 
     def revisions_behind(self, other: MemberStatus) -> int:
-        """Return how many revisions it has still to apply until it is where another member is.
+        """Return the number of revisions by which this member lags `other`.
 
-        Not more than entries of the log: what a recovery raised was never written. Where all are
-        applied, their data differs.
+        The result is capped at the lag in raft entries, because a revision bump skips revisions without writing them.
+        If there is no lag in entries, a difference means that the data has diverged, so it is returned in full.
         """
         revisions = other.revision - self.revision
         entries = other.raft_applied_index - self.raft_applied_index
@@ -144,7 +142,7 @@ class MemberStatus:
 
 @dataclass(frozen=True, slots=True)
 class KeyCount:
-    """One answer of etcd: live keys in a range, with what its header says of the moment it is true of."""
+    """The number of live keys in a range, with the header fields of etcd's response."""
 
     keys: int
     revision: int
@@ -154,7 +152,7 @@ class KeyCount:
 
 @dataclass(frozen=True, slots=True, order=True)
 class EtcdVersion:
-    """A released version; pre-release tags count as the release itself."""
+    """An etcd release number. A pre-release is treated as the final release."""
 
     major: int
     minor: int
@@ -165,21 +163,22 @@ class EtcdVersion:
 
     @classmethod
     def parse(cls, text: str) -> EtcdVersion | None:
-        """Return the version that a member reports, or None for what is not one."""
+        """Parse a version string such as `3.5.21`, or return None if it is invalid."""
         match = _VERSION.fullmatch(text.strip())
         return cls(*map(int, match.groups())) if match else None
 
     @property
     def learner_serves_snapshots(self) -> bool:
-        """Whether a learner answers Snapshot: since 3.5.0, and 3.4.28 (etcd #12890 and its backport)."""
+        """Whether learners serve the Snapshot RPC, which they do since 3.5.0 and 3.4.28 (etcd #12890)."""
         return self >= EtcdVersion(3, 5, 0) or self._is_in_line(4, since=28)
 
     @property
     def may_send_another_file(self) -> bool:
-        """Whether Snapshot reopens the database *by path* and so may send the pages of a file that replaced it.
+        """Whether a snapshot can be corrupt if the database file is replaced while the snapshot is taken.
 
-        The trailer is computed over what was sent, so it is right all the same (bbolt before 1.3.12 and 1.4.3,
-        Tx.WriteTo). Fixed in etcd 3.4.38, 3.5.23 and 3.6.5.
+        bbolt before 1.3.12 and 1.4.3 reopens the file by path (Tx.WriteTo), so it may send pages of the new file. The
+        checksum does not reveal this, because it covers the bytes that were sent. etcd 3.4.38, 3.5.23 and 3.6.5 have
+        the fix.
         """
         if self.major != 3 or self.minor > 6:
             return False
@@ -188,32 +187,31 @@ class EtcdVersion:
 
     @property
     def minor_line(self) -> tuple[int, int]:
-        """Major and minor: members and tools that share it understand one another's files."""
+        """The major and minor version. Servers and tools with the same minor version have compatible files."""
         return (self.major, self.minor)
 
     @property
     def can_bump(self) -> bool:
-        """Whether its tool restores with --bump-revision and --mark-compacted: 3.4.27, 3.5.10 and 3.6 (etcd #16029)."""
+        """Whether `snapshot restore` supports --bump-revision and --mark-compacted (etcd #16029)."""
         return self >= EtcdVersion(3, 6, 0) or self._is_in_line(4, since=27) or self._is_in_line(5, since=10)
 
     @property
     def clears_member_list(self) -> bool:
-        """Whether a member that starts corrects the member list in its own database: 3.5.26 and later
-        of 3.5 (etcd #20967)."""
+        """Whether a member repairs the member list in its database at startup (etcd #20967)."""
         return self._is_in_line(5, since=26)
 
     @property
     def may_lose_events(self) -> bool:
-        """Whether a watch of all keys may miss some without an error: before 3.4.36 and 3.5.18.
+        """Whether a watch on all keys can miss events without reporting an error.
 
-        After a compaction (etcd #17529), at the very revision of one (#19179), and after a snapshot
-        from the leader (#15271).
+        This can happen after a compaction (etcd #17529), at the compaction revision (#19179), and after the member
+        receives a snapshot from the leader (#15271).
         """
         return self < EtcdVersion(3, 6, 0) and not (self._is_in_line(4, since=36) or self._is_in_line(5, since=18))
 
     @property
     def has_etcdutl(self) -> bool:
-        """Whether `etcdutl` came with it; before, `etcdctl` restored."""
+        """Whether the release includes `etcdutl`. Earlier releases restore snapshots with `etcdctl`."""
         return self >= EtcdVersion(3, 5, 0)
 
     def _is_in_line(self, minor: int, *, since: int) -> bool:
@@ -221,34 +219,37 @@ class EtcdVersion:
 
 
 def choose_version(
-    found: Sequence[EtcdVersion], server: EtcdVersion | None, *, must_bump: bool = False
+    available: Sequence[EtcdVersion], server: EtcdVersion | None, *, must_bump: bool = False
 ) -> EtcdVersion | None:
-    """Return the one to use, or None. `server` None: unknown, then the newest of all.
+    """Return the newest available version with the same minor version as `server`, or None if there is no match.
 
-    `must_bump` leaves out those that cannot raise the revision.
+    The minor versions must match, because an older tool may not understand newer records, and a newer server needs data
+    that older files lack (etcd #13070). If `server` is None, any version matches. `must_bump` excludes versions that
+    cannot bump the revision.
     """
-    fitting = [
+    compatible = [
         version
-        for version in found
+        for version in available
         if (server is None or version.minor_line == server.minor_line) and (version.can_bump or not must_bump)
     ]
-    return max(fitting, default=None)
+    return max(compatible, default=None)
 
 
 def plain_environment(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment without anything that etcd's programs take for options (`ETCD_NAME`, `ETCDCTL_KEY`)."""
-    plain = {name: value for name, value in environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "ETCDUTL_"))}
-    return {**plain, "ETCDCTL_API": "3"}  # etcdctl 3.3 and older speak v2 without it
+    """Return the environment without the variables that etcd's programs read as flags, such as `ETCD_NAME`."""
+    filtered = {
+        name: value for name, value in environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "ETCDUTL_"))
+    }
+    return {**filtered, "ETCDCTL_API": "3"}  # etcdctl 3.3 and earlier default to the v2 API.
 
 
 def restore_tool(server: EtcdVersion | None) -> Literal["etcdctl", "etcdutl"]:
-    """Return the name of the program that restores snapshots of this release; None: unknown, then
-    that of the newest."""
+    """Return the program that restores snapshots for an etcd version. If `server` is None, assume the latest."""
     return "etcdutl" if server is None or server.has_etcdutl else "etcdctl"
 
 
 def get_programs(server: EtcdVersion | None) -> str:
-    """Return how etcd's programs of this release come to be found, as a full sentence."""
+    """Return instructions for installing the etcd binaries that match a server version."""
     release = f"etcd {server.major}.{server.minor}" if server is not None else "etcd"
     return (
         f"Download the latest {release} release from https://github.com/etcd-io/etcd/releases and unpack it. Then "
@@ -257,10 +258,10 @@ def get_programs(server: EtcdVersion | None) -> str:
 
 
 def restore_by_hand(server: EtcdVersion | None, *, bump_revision: int) -> tuple[str, tuple[str, ...]]:
-    """Return the program that restores a snapshot of this release, and its options that raise the revision.
+    """Return the program for a manual restore, and the flags that bump the revision.
 
-    Without these, watchers and caches of Kubernetes miss what changes after the restore. There are none where the
-    release does not know them. `server` None: unknown, then those of the newest.
+    Without a bump, Kubernetes watchers and caches miss changes after the restore. The flags are empty if the version
+    does not support them. If `server` is None, the latest version is assumed.
     """
     program = "ETCDCTL_API=3 etcdctl" if restore_tool(server) == "etcdctl" else "etcdutl"
     if server is not None and not server.can_bump:

@@ -1,17 +1,14 @@
-"""What is kept of a database's content with its snapshot: which cluster it is of, and etcd's users.
+"""Fingerprints that identify the cluster that a database belongs to.
 
-- etcd's own cluster id is weak evidence: `etcdutl snapshot restore --data-dir` alone gives every cluster the same one,
-  and a restore with a name and URLs gives the same cluster another one.
-- Kubernetes makes the namespace `kube-system` once, with a random uid, and never removes it. Where there was one, it
-  decides.
-- Without Kubernetes, histories are compared: did both write the same record at the same revision? Some living records
-  are noted down, as those are there after a restore, too. What was written again or deleted since says nothing.
-- Notes are part of manifests, which are not encrypted. So they have no keys and no values: digests of random uids, and
-  one byte of each record's digest. Many together are proof; one confirms no guess. All are salted with the cluster's
-  name in the store.
-- A password is kept as a bcrypt hash, which always has 60 bytes: another one can take its place without a page being
-  moved.
-- Of users, names are kept, and how a login did. Neither passwords nor hashes are, nor are they in any text.
+etcd's cluster ID is unreliable for this purpose. `etcdutl snapshot restore` with only `--data-dir` gives every cluster
+the same ID, while a restore with a name and URLs gives the same cluster a new ID.
+
+A Kubernetes cluster is identified by the UID of its `kube-system` namespace, which is random and never changes. Other
+clusters are identified by a sample of live records, which survive a restore. Two databases match if they have the same
+records at the same revisions. Records that a database no longer contains are ignored.
+
+Fingerprints are stored in unencrypted manifests, so they contain only digests, salted with the cluster name. A record
+contributes a single digest byte, which is too little to confirm a guess of its content.
 """
 
 from __future__ import annotations
@@ -27,20 +24,23 @@ from etcd_dr.domain.protobuf import encoded_field, message_of
 from etcd_dr.domain.records import StoredRecord
 
 RecordsAt = Callable[[Collection[bytes]], Mapping[bytes, bytes]]
-"""Returns the records that a database has at some places of its bucket `key`."""
+"""A function that looks up records in a database's `key` bucket by their revision keys."""
 MOST_RECORDS = 32
 _NOTED = re.compile(r"(\d{1,18})_(\d{1,18}):(\w+)", re.ASCII)
 _UID_DIGITS = 32
 _RECORD_DIGITS = 2
 
 HASH_BYTES = 60
+"""The size of a bcrypt hash. Because the size is fixed, a hash can be replaced without moving any pages."""
 MAX_NAMES = 20
-"""So many users are named; etcd may have thousands."""
-_NAME, _PASSWORD = 1, 2  # authpb.User (api/authpb/auth.proto)
+"""The maximum number of user names in a manifest. etcd may have thousands of users."""
+# Field numbers of authpb.User (api/authpb/auth.proto).
+_NAME = 1
+_PASSWORD = 2
 
 
 class Likeness(Enum):
-    """Whether two databases are of one cluster. UNKNOWN: they have nothing that could be compared."""
+    """Whether two databases belong to the same cluster. The result is UNKNOWN if they have no comparable data."""
 
     SAME = auto()
     OTHER = auto()
@@ -48,7 +48,7 @@ class Likeness(Enum):
 
 
 class ClusterContent(StoredRecord):
-    """What tells a cluster from others."""
+    """A fingerprint that distinguishes the cluster from other clusters."""
 
     namespaces: tuple[str, ...] = ()
     """For each Kubernetes cluster in the database, 16 bytes of the digest of the UID of the `kube-system` namespace.
@@ -59,33 +59,39 @@ class ClusterContent(StoredRecord):
 
     @classmethod
     def of(cls, uids: Iterable[str], records: Mapping[bytes, bytes], *, cluster: str) -> Self:
-        """Note down uids, empty where one is encrypted, and records of the bucket `key` by their places there."""
+        """Create a fingerprint from `kube-system` UIDs and sample records, keyed by their position in the `key` bucket.
+
+        The UID of an encrypted namespace is an empty string.
+        """
         return cls(
-            namespaces=tuple(sorted(uid and _digest(uid.encode(), cluster)[:_UID_DIGITS] for uid in uids)),
+            namespaces=tuple(sorted(_digest(uid.encode(), cluster)[:_UID_DIGITS] if uid else "" for uid in uids)),
             records=tuple(
-                f"{int.from_bytes(place[:8])}_{int.from_bytes(place[9:17])}:{_of_record(place, record, cluster)}"
-                for place, record in sorted(records.items())
+                f"{int.from_bytes(position[:8])}_{int.from_bytes(position[9:17])}:"
+                f"{_of_record(position, record, cluster)}"
+                for position, record in sorted(records.items())
             ),
         )
 
     def likeness(self, other: ClusterContent, *, cluster: str, records_at: RecordsAt) -> Likeness:
-        """Return whether another database is of the same cluster; `records_at` reads that one."""
-        ours = set(self.namespaces)
-        theirs = set(other.namespaces)
-        if ours & theirs - {""}:
+        """Determine whether `other` belongs to the same cluster. `records_at` must read from the other database."""
+        uids = set(self.namespaces)
+        other_uids = set(other.namespaces)
+        if uids & other_uids - {""}:
             return Likeness.SAME
-        if ours and other != EMPTY and "" not in ours | theirs:  # Kubernetes never removes it
+        if uids and other != EMPTY and "" not in uids | other_uids:  # Kubernetes never deletes kube-system.
             return Likeness.OTHER
-        noted = {
-            int(said[1]).to_bytes(8) + b"_" + int(said[2]).to_bytes(8): said[3]
-            for said in map(_NOTED.fullmatch, self.records)
-            if said
+        digests = {
+            int(match[1]).to_bytes(8) + b"_" + int(match[2]).to_bytes(8): match[3]
+            for match in map(_NOTED.fullmatch, self.records)
+            if match
         }
-        found = records_at(noted)
-        if not found:
+        other_records = records_at(digests)
+        if not other_records:
             return Likeness.UNKNOWN
-        alike = sum(_of_record(place, record, cluster) == noted[place] for place, record in found.items())
-        return Likeness.SAME if 2 * alike > len(found) else Likeness.OTHER
+        matching = sum(
+            _of_record(position, record, cluster) == digests[position] for position, record in other_records.items()
+        )
+        return Likeness.SAME if 2 * matching > len(other_records) else Likeness.OTHER
 
 
 EMPTY = ClusterContent()
@@ -95,22 +101,21 @@ def _digest(content: bytes, cluster: str) -> str:
     return sha256(f"etcd-dr:{cluster}\0".encode() + content).hexdigest()
 
 
-def _of_record(place: bytes, record: bytes, cluster: str) -> str:
-    return _digest(place + record, cluster)[:_RECORD_DIGITS]
+def _of_record(position: bytes, record: bytes, cluster: str) -> str:
+    return _digest(position + record, cluster)[:_RECORD_DIGITS]
 
 
 class LoginResult(StrEnum):
-    """How a login did on the users of a snapshot."""
+    """The result of checking a user name and password against the users in a snapshot."""
 
     FITS = "fits"
     CHANGED = "changed"
     NO_USER = "no-user"
-    NO_PASSWORD = "no-password"  # noqa: S105 - a word for a user who has none
+    NO_PASSWORD = "no-password"  # noqa: S105 - not a password
 
 
 class KnownUsers(StoredRecord):
-    """The users that a database has, where it asks for a login, and how the login that was configured
-    then did on them."""
+    """The users of a database with authentication enabled, and the result of testing the configured login."""
 
     names: tuple[str, ...]
     """Up to 20 users that have a password, in sorted order."""
@@ -124,7 +129,10 @@ class KnownUsers(StoredRecord):
 
 @dataclass(frozen=True, slots=True)
 class StoredUser:
-    """A user as the bucket `authUsers` has it. `password` is its hash, empty where it has none, at a byte offset."""
+    """A user in etcd's `authUsers` bucket.
+
+    `password_hash` is empty if the user has no password. Otherwise, `offset` is the byte offset of the hash.
+    """
 
     name: str
     password: bytes = field(repr=False)
@@ -132,16 +140,16 @@ class StoredUser:
 
 
 def read_user(value: bytes, offset: int) -> StoredUser:
-    """Return the user in a record that begins at this byte. Raises Malformed."""
-    texts = message_of(value).texts
-    password = texts.get(_PASSWORD, b"")
-    if len(password) != HASH_BYTES:  # nobody logs in with it
-        password = b""
-    within = value.index(encoded_field(_PASSWORD, password)) + 2 if password else 0
-    return StoredUser(texts.get(_NAME, b"").decode(errors="replace"), password, offset + within)
+    """Parse the user record that starts at byte `offset`. Raises MalformedProtobuf if the record is invalid."""
+    byte_fields = message_of(value).texts
+    password_hash = byte_fields.get(_PASSWORD, b"")
+    if len(password_hash) != HASH_BYTES:  # Not a bcrypt hash, so no password can match it.
+        password_hash = b""
+    hash_offset = value.index(encoded_field(_PASSWORD, password_hash)) + 2 if password_hash else 0
+    return StoredUser(byte_fields.get(_NAME, b"").decode(errors="replace"), password_hash, offset + hash_offset)
 
 
 def known_users(users: Sequence[StoredUser], *, login: str = "", result: LoginResult | None = None) -> KnownUsers:
-    """Return what is kept of these users."""
+    """Summarize the users for a manifest, without their password hashes."""
     names = sorted(user.name for user in users if user.password)
     return KnownUsers(names=tuple(names[:MAX_NAMES]), count=len(names), login=login, result=result or "")

@@ -1,10 +1,6 @@
-"""What a database of etcd says: its status, its damage, its hashes, and how far it has come.
+"""The status, hashes and damage reports that `etcd_dr.boltdb` reads from an etcd database file.
 
-- `etcd_dr.boltdb` fills these values.
-- Two numbers that are easily mixed up have two names: `record_count` is what etcdutl 3.4 and 3.5 call total keys,
-  `live_key_count` is what etcdutl 3.6 calls by the same words.
-- All members apply one log, so of several copies the one whose last applied entry has the higher term and index holds
-  everything that the others hold; without them (etcd before 3.5 writes no term) the revision orders the copies.
+This module must not import pydantic, which would slow down `snapshot status FILE`.
 """
 
 from __future__ import annotations
@@ -12,27 +8,24 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.protobuf import Malformed, message_of, varint
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.usage import Usage
+from etcd_dr.domain.usage import Usage
 
 DATABASE = "member/snap/db"
-"""Where a member's database lies in its data directory."""
+"""The path of a member's database, relative to its data directory."""
 NEVER_COMPACTED = -1
-_KEY_TAG = 0x0A  # kv.proto: field 1, and etcd writes it first
+_KEY_TAG = 0x0A  # The key is field 1 (kv.proto), which etcd writes first.
 
 
 @dataclass(frozen=True, slots=True)
 class HashKv:
-    """One answer of etcd's HashKV: comparable only with an answer at the same two revisions.
+    """The result of etcd's HashKV call, a CRC-32C of the key-value records (mvcc/hash.go, kvstore.go).
 
-    `compact_revision` is -1 where the keyspace was never compacted. The hash is CRC-32C over the key-value records
-    (mvcc/hash.go, kvstore.go in etcd).
+    `compact_revision` is -1 if the keyspace was never compacted.
     """
 
     hash: int
@@ -40,15 +33,15 @@ class HashKv:
     compact_revision: int
 
     def is_comparable_with(self, other: HashKv) -> bool:
-        """Say whether equal data must give equal hashes here."""
+        """Return whether both hashes cover the same revisions, so that equal data gives equal hashes."""
         return (self.revision, self.compact_revision) == (other.revision, other.compact_revision)
 
 
 @dataclass(frozen=True, slots=True)
 class KeyVersion:
-    """A key as it was written at `revision`; `value` None: as it was deleted.
+    """A write or deletion of a key at one revision.
 
-    `version` counts the writes since it was created, at `create_revision`; both are 0 for a deletion.
+    `version` is the number of writes since `create_revision`. For a deletion, both are 0 and `value` is None.
     """
 
     key: bytes
@@ -59,7 +52,10 @@ class KeyVersion:
 
     @classmethod
     def parse(cls, record: bytes | memoryview, *, deleted_at: int | None = None) -> Self:
-        """Return what a stored mvccpb.KeyValue says; of a deletion it has the key alone. Raises protobuf.Malformed."""
+        """Parse a stored mvccpb.KeyValue. Raises MalformedProtobuf if the record is invalid.
+
+        A tombstone contains only the key, so the caller must pass its revision as `deleted_at`.
+        """
         message = message_of(record)
         key = message.texts.get(1, b"")
         numbers = message.integers
@@ -69,20 +65,20 @@ class KeyVersion:
 
 
 def key_of(record: bytes | memoryview) -> bytes:
-    """Return the user's key in a stored record, empty for a record without one. The examination judged it before."""
+    """Return the key of an already validated mvccpb.KeyValue record, or empty bytes if it has no key."""
     if not record or record[0] != _KEY_TAG:
         return b""
     if (size := record[1]) < 0x80:
         return bytes(record[2 : 2 + size])
     try:
-        size, at = varint(record, 1)
+        size, offset = varint(record, 1)
     except Malformed:
         return b""
-    return bytes(record[at : at + size])
+    return bytes(record[offset : offset + size])
 
 
 class DamageSeverity(StrEnum):
-    """How much a finding counts: only an error makes a database not intact."""
+    """The severity of a problem in a database file. A database that has only warnings is still intact."""
 
     ERROR = "error"
     WARNING = "warning"
@@ -90,11 +86,10 @@ class DamageSeverity(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """One finding of the examination.
+    """A problem detected in a database file.
 
-    `code` is a stable slug for programs (`page.self_id`, `key.order`), `where` says the place in words (page, byte
-    offset, bucket, record), `detail` what was found against what was expected. Names and bytes from the file are
-    shown escaped, never raw.
+    `code` is a stable identifier, such as `page.self_id`. `location` describes the page, offset, bucket or record, and
+    `detail` gives the expected and actual values. Names and bytes from the file are always escaped.
     """
 
     code: str
@@ -104,15 +99,14 @@ class Damage:
 
     @property
     def is_error(self) -> bool:
-        """Say whether the finding makes the database not intact."""
         return self.severity is DamageSeverity.ERROR
 
 
 @dataclass(frozen=True, slots=True)
 class Trailer:
-    """The SHA-256 that etcd appends to a snapshot stream (maintenance.go, Snapshot).
+    """The SHA-256 checksum that etcd appends to a snapshot (maintenance.go, Snapshot).
 
-    `digest` is in hexadecimal, None without a trailer. `matches` is None when it was not computed.
+    `digest` is hexadecimal, or None if the file has no checksum. `matches` is None if the checksum was not verified.
     """
 
     present: bool
@@ -122,10 +116,10 @@ class Trailer:
 
 @dataclass(frozen=True, slots=True)
 class StoredVersions:
-    """The versions that a database names, and by which a server decides whether it starts on it.
+    """The versions recorded in a database, which determine whether an etcd server can start with it.
 
-    `cluster` is what all members could do when it was written last, `storage` the format (3.6 and newer write it).
-    `downgrade_to` is the target of a downgrade that was enabled and had not ended.
+    `cluster` is the version that all members supported at the last write. `storage` is the file format version, which
+    etcd 3.6 and later record. `downgrade_to` is the target of an unfinished downgrade.
     """
 
     cluster: str | None = None
@@ -138,12 +132,11 @@ NO_VERSIONS = StoredVersions()
 
 @dataclass(frozen=True, slots=True)
 class DatabasePeek:
-    """What a few pages of a member's database tell without reading all of it.
+    """Metadata that can be read from a few pages of a member's database, without a full scan.
 
-    `revision` is the last one in the bucket `key`; `consistent_index` and `term` are of the last entry applied.
-    `peer_urls` are those by which its own list knows each member: there they look for one another. `members` is that
-    list with its names, empty where it was not read, `raft` whom raft counts, and `removed_ids` whom it knows to be
-    removed.
+    `revision` is the last revision in the `key` bucket. `consistent_index` and `term` identify the last applied raft
+    entry. `peer_urls`, `members` and `removed_ids` come from the stored member list, and `members` is empty if it was
+    not read. `raft` is the stored raft configuration.
     """
 
     revision: int
@@ -158,87 +151,88 @@ class DatabasePeek:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseStatus:
-    """The numbers of a database whose every record could be read.
+    """Statistics and metadata of a database in which every record could be read.
 
-    The first four are what `etcdutl snapshot status` prints, bit for bit (`record_count` for 3.4 and 3.5,
-    `live_key_count` for 3.6 and later).
+    The hash, revision and size match the output of `etcdutl snapshot status` exactly. The "total keys" in that output
+    is `record_count` for etcd 3.4 and 3.5, and `live_key_count` for 3.6 and later.
     """
 
     status_hash: int
-    """CRC-32C over bucket names, keys and values of all buckets in order."""
+    """The CRC-32C of the names, keys and values of all buckets, in order."""
     revision: int
-    """Main revision of the last record of the bucket `key`; 0 in a database without one."""
+    """The main revision of the last record in the `key` bucket, or 0 if there are no records."""
     total_size_bytes: int
-    """High-water page times page size: etcdutl's total size, which may differ from the file's."""
+    """The high-water mark multiplied by the page size. This may differ from the file size."""
     record_count: int
-    """Records of all buckets, members, leases and old revisions of keys included."""
+    """The number of records in all buckets, including members, leases and old revisions."""
     live_key_count: int | None
-    """Keys that a Range over everything would return; None when it was not asked for."""
+    """The number of keys that a Range request for all keys would return, or None if they were not counted."""
     key_record_count: int
-    """Records of the bucket `key`: every stored revision of every key, deletions included."""
+    """The number of records in the `key` bucket, including old revisions and tombstones."""
     compact_revision: int
-    """The compact revision HashKV works with: the larger of scheduled and finished; -1 when never compacted."""
+    """The larger of the scheduled and finished compact revisions, as HashKV uses it, or -1 if never compacted."""
     scheduled_compact_revision: int | None
     finished_compact_revision: int | None
     hash_kv: HashKv | None
-    """HashKV at the file's own (current revision, compact revision); None when it was not asked for, or cannot
-    be stated (`etcd_dr.boltdb.hash_kv` says why)."""
+    """The HashKV at the file's current and compact revisions.
+
+    It is None if it was not requested or cannot be computed (see `etcd_dr.boltdb.hash_kv`).
+    """
     members: tuple[Member, ...]
-    """As the bucket `members` has them; the live cluster may have moved on."""
+    """The contents of the `members` bucket, which may differ from the live membership."""
     removed_member_ids: tuple[int, ...]
     alarms: tuple[Alarm, ...]
-    """Those that are raised in the file; they survive a restore, with the old member's id."""
+    """The active alarms. They survive a restore and keep the old member IDs."""
     auth_enabled: bool
     cluster_version: str | None
     storage_version: str | None
-    """Written by etcd 3.6 and later; None means 3.5 or older."""
+    """The file format version, or None for etcd 3.5 and earlier."""
     consistent_index: int | None
-    """Raft index applied last."""
+    """The index of the last applied raft entry."""
     term: int | None
-    """Raft term of that entry; etcd 3.5 and later write it."""
+    """The term of the last applied raft entry, or None before etcd 3.5."""
     lease_count: int
     page_size: int
     txid: int
     in_use_bytes: int
-    """Pages that are reachable, metas and freelist included, times page size."""
+    """The size of all reachable pages, including the meta and freelist pages."""
     free_page_count: int
-    """Pages below the high-water mark that nothing refers to."""
+    """The number of unreferenced pages below the high-water mark."""
     freelist_synced: bool
-    """False where the file has no freelist page; etcd writes none (NoFreelistSync)."""
+    """Whether the file has a freelist page. etcd normally does not write it (NoFreelistSync)."""
     hash_before_bump: int | None = None
-    """What a bump of the revision adds one record to (`bumped_hash_kv`); None when it was not asked for."""
+    """The intermediate hash from which `bumped_hash_kv` computes the HashKV after a revision bump, if requested."""
     raft: RaftMembers | None = None
-    """Whom raft counted, as `meta/confState` has it; None before etcd 3.5. After a restore it is that of before."""
+    """The raft configuration in `meta/confState`, or None before etcd 3.5. A restore does not update it."""
     downgrade_to: str | None = None
-    """The version that a downgrade was enabled to, and that is not ended; None: there is none."""
+    """The target version of an unfinished downgrade, if any."""
     usage: Usage | None = None
-    """What fills it; None when it was not asked for."""
+    """The space usage by key prefix, or None if it was not requested."""
 
     @property
     def versions(self) -> StoredVersions:
         return StoredVersions(self.cluster_version, self.storage_version, self.downgrade_to)
 
     def stored_members(self, *, own_id: int | None = None) -> StoredMembers:
-        """Return what it says of the members; `own_id` is the member whose database it is."""
+        """Return the stored membership. `own_id` is the ID of the member that owns the database."""
         return StoredMembers.of(self.members, self.raft, removed_ids=self.removed_member_ids, own_id=own_id)
 
     @property
     def current_revision(self) -> int:
-        """The revision etcd has after loading this file.
+        """The revision that etcd reports after it loads this file.
 
-        It exceeds `revision` where a compaction removed the last record (a deletion, etcd before 3.5.16), and is 1
-        for an empty keyspace (kvstore.go, restore).
+        It exceeds `revision` if a compaction removed a final tombstone, as etcd before 3.5.16 does. It is 1 for an
+        empty keyspace (kvstore.go, restore).
         """
         return max(self.revision, self.compact_revision, 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Examination:
-    """The outcome of reading a whole database file.
+    """The result of a full scan of a database file.
 
-    `status` is None when a part of the database could not be read, so that no number would be true. Findings come in
-    the order they were met, as many as boltdb/single_pages.py keeps; `suppressed_finding_count` says how many more
-    there were.
+    `status` is None if part of the database was unreadable, because the statistics would be wrong. `findings` is in
+    order of detection and limited in length (boltdb/findings.py). `suppressed_finding_count` counts the remainder.
     """
 
     status: DatabaseStatus | None
@@ -249,23 +243,24 @@ class Examination:
 
     @property
     def is_intact(self) -> bool:
-        """Say whether every page and record was read and nothing is wrong with them; warnings do not count."""
+        """Whether every page and record was read without errors. Warnings are allowed."""
         return self.status is not None and not self.errors
 
     @property
     def errors(self) -> tuple[Damage, ...]:
-        """The findings that make the database not intact."""
         return tuple(finding for finding in self.findings if finding.is_error)
 
     @property
     def warnings(self) -> tuple[Damage, ...]:
-        """The findings that a person should know about although the data is whole."""
         return tuple(finding for finding in self.findings if not finding.is_error)
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseCopy:
-    """What one node gave. `status` None: nothing that could be used, and `problem` says why."""
+    """The result of copying the database from one node.
+
+    If the copy is unusable, `status` is None and `problem` gives the reason.
+    """
 
     address: str
     size_bytes: int = 0
@@ -274,11 +269,15 @@ class DatabaseCopy:
 
     @property
     def progress(self) -> tuple[int, int, int]:
-        """How far it has come; compare it between copies of one cluster only."""
+        """A sort key that orders database copies of the same cluster from oldest to newest.
+
+        All members apply the same log, so the copy with the highest term and index contains all changes in the other
+        copies. The revision breaks ties if those values are missing. For example, etcd before 3.5 stores no term.
+        """
         if self.status is None:
             return (-1, -1, -1)
         return (self.status.term or 0, self.status.consistent_index or 0, self.status.revision)
 
     def is_better_than(self, other: DatabaseCopy | None) -> bool:
-        """Tell whether this one is kept rather than the other; of equal ones the first stays."""
+        """Return whether this copy is usable and strictly newer than `other`."""
         return self.status is not None and (other is None or self.progress > other.progress)

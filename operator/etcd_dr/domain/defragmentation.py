@@ -1,4 +1,4 @@
-"""What the store tells of defragmentations: the one that is under way, and what the last one of each member brought."""
+"""Stored records of the running defragmentation and of each member's most recent defragmentation."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydantic import AwareDatetime
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.text import is_ahead, size
 
-_LONGEST = timedelta(minutes=30)  # whatever the record says: anybody could have written it
+_LONGEST = timedelta(minutes=30)  # The record is unsigned, so its duration cannot be trusted.
 
 
 class Defragmentation(StoredRecord):
@@ -42,8 +42,11 @@ class Defragmentation(StoredRecord):
 
 
 class UpkeepRecord(StoredRecord):
-    """This record is written before and after each member is defragmented. It is not signed, because a forged record
-    can do no more than delay snapshots, recoveries and other defragmentations."""
+    """This record is written before and after each member is defragmented.
+
+    It is not signed, because a forged record can do no more than delay snapshots, recoveries and other
+    defragmentations.
+    """
 
     version: Literal[1] = 1
     under_way: Defragmentation | None = None
@@ -52,11 +55,15 @@ class UpkeepRecord(StoredRecord):
     """The last defragmentation of each member."""
 
     def running(self, now: datetime) -> Defragmentation | None:
-        """Return the one that is under way, unless its time is over: the process that began it may be gone."""
-        begun = self.under_way
-        if begun is None or is_ahead(begun.begun_at, now=now):
+        """Return the running defragmentation, or None.
+
+        An entry that has exceeded its time limit is ignored, because the process that wrote it may have crashed.
+        """
+        current = self.under_way
+        if current is None or is_ahead(current.begun_at, now=now):
             return None
-        return begun if (now - begun.begun_at).total_seconds() < min(begun.seconds, _LONGEST.total_seconds()) else None
+        elapsed_seconds = (now - current.begun_at).total_seconds()
+        return current if elapsed_seconds < min(current.seconds, _LONGEST.total_seconds()) else None
 
     def last_of(self, member_id: str) -> Defragmentation | None:
-        return next((each for each in self.defragmented if each.member_id == member_id), None)
+        return next((entry for entry in self.defragmented if entry.member_id == member_id), None)

@@ -13,7 +13,7 @@ EvidenceValue = str | int | float | bool | None
 
 
 class Severity(StrEnum):
-    """How bad it is. `info` is worth reading and no reason to act; `unknown`: it could not be found out."""
+    """The severity of a finding. INFO requires no action, and UNKNOWN means that the check was inconclusive."""
 
     OK = "ok"
     INFO = "info"
@@ -23,12 +23,12 @@ class Severity(StrEnum):
 
     @property
     def rank(self) -> int:
-        """Its place from best (0) to worst; critical is worse than unknown, unknown worse than a warning."""
+        """The position in the severity order, from 0 for OK to 4 for CRITICAL."""
         return list(Severity).index(self)
 
     @property
     def exit_status(self) -> int:
-        """What a Nagios plugin would end with: 0 ok (info too), 1 warning, 2 critical, 3 unknown."""
+        """The exit status according to the Nagios plugin convention."""
         return _NAGIOS[self]
 
 
@@ -37,19 +37,17 @@ _NAGIOS = {Severity.OK: 0, Severity.INFO: 0, Severity.WARNING: 1, Severity.CRITI
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """What users read about a code: docs/reference/findings.md is made from it, and `doctor --explain` prints it.
-
-    `severity` names all that it may have, the usual one first. `symptom` is what people see, `remedy` what to do and
-    why, `checked` which question finds it. `may_pass`: a second look some seconds later often tells more, or finds it
-    gone.
-    """
+    """The documentation of a finding code, used for docs/reference/findings.md and `doctor --explain`."""
 
     name: str
     severity: str
+    """The possible severities, separated by commas, with the most common first."""
     symptom: str
     remedy: str
     checked: str = "The members' responses to `etcd-dr health`."
+    """A description of the data that the check inspects."""
     may_pass: bool = False
+    """Whether a second check a few seconds later often clears the finding or provides more detail."""
 
     @property
     def severities(self) -> tuple[Severity, ...]:
@@ -58,28 +56,28 @@ class Code:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that a rule found. `member` is the member's label or an endpoint; None: the cluster as a whole.
-
-    `summary` is lowercase without a full stop; `next_step` is full sentences with a command that can be pasted.
-    `about` tells findings of one code and member apart: the peer, the certificate's role, the fault.
-    """
+    """A problem or noteworthy condition that a check detected."""
 
     code: str
     severity: Severity
     summary: str
+    """A description that starts in lowercase and has no final period."""
     next_step: str
+    """Advice in complete sentences, with a command that the user can paste."""
     member: str | None = None
+    """The label or endpoint of the affected member, or None if the finding applies to the cluster."""
     evidence: Mapping[str, EvidenceValue] = field(default_factory=dict)
     about: str = ""
+    """A value that distinguishes findings with the same code and member, such as a peer or a certificate role."""
 
     @property
     def identity(self) -> tuple[str, str | None, str]:
-        """What makes it the same finding in the next round."""
+        """The key that identifies this finding across repeated checks."""
         return (self.code, self.member, self.about)
 
     @property
     def headline(self) -> str:
-        """The summary, prefixed with the member that it is about."""
+        """The summary, prefixed with the affected member if there is one."""
         return f"{self.member}: {self.summary}" if self.member else self.summary
 
     @property
@@ -89,5 +87,5 @@ class Finding:
 
 
 def worst_severity(findings: Iterable[Finding]) -> Severity:
-    """Return the worst severity of all findings; `ok` where there are none."""
+    """Return the highest severity among the findings, or OK if there are no findings."""
     return max((finding.severity for finding in findings), key=lambda severity: severity.rank, default=Severity.OK)

@@ -1,27 +1,31 @@
-"""What a snapshot is called, and where its parts lie in a store (docs/stored-format.md).
+"""Snapshot IDs and the object keys in a store (docs/stored-format.md).
 
-    <prefix>/v1/<cluster>/cluster.json
-    <prefix>/v1/<cluster>/newest.json                                 the signed snapshots that no manifest names yet
-    <prefix>/v1/<cluster>/index                                       what the records of many snapshots say
-    <prefix>/v1/<cluster>/upkeep.json                                 defragmentations (docs/how-to/defragment.md)
-    <prefix>/v1/<cluster>/snapshots/<snapshot id>/data
-                                                 /manifest.json
-                                                 /proofs/<level>-<time>-<token>.json
-                                                 /pin.json
-                                                 /vouched.json        who vouches for one that was not signed
-                                                 /companions          what recovery needs beside the database
-    <prefix>/v1/<cluster>/recoveries/<recovery id>/plan.json          docs/stored-format.md
-                                                  /journal/<number>.json
-                          recoveries/lock.json
-    <prefix>/v1/<cluster>/claims/<slot>/<number>.json                 docs/concepts/high-availability.md
-                                       /decision.json
-    <prefix>/v1/<cluster>/removed/<snapshot id>.json                  who removed it, and why
-    <prefix>/v1/<cluster>/changes/<snapshot id>/<segment>             every change behind that snapshot (domain/changes/change_log.py)
+    <prefix>/v1/<cluster>/
+        cluster.json                        ownership marker
+        newest.json                         signed snapshots that no later manifest references yet
+        index                               catalog index
+        upkeep.json                         defragmentation state (docs/how-to/defragment.md)
+        snapshots/<snapshot id>/
+            data
+            manifest.json
+            proofs/<level>-<time>-<token>.json
+            pin.json
+            vouched.json                    signature added after the snapshot was taken
+            companions                      control-plane files that a recovery needs
+        recoveries/
+            lock.json
+            <recovery id>/plan.json
+            <recovery id>/journal/<number>.json
+        claims/<slot>/                      docs/concepts/high-availability.md
+            <number>.json
+            decision.json
+        removed/<snapshot id>.json          who deleted the snapshot, and why
+        changes/<snapshot id>/<segment>     change log after the snapshot (domain/changes/change_log.py)
 
-A snapshot id is `<taken_at>-<token>`: `20260820T030000Z-9f2c41d07b6a`. The revision is *not* part of it: the only
-trustworthy revision is the one inside the file, which is known when the last byte has arrived, while the upload needs
-its key with the first one (docs/decisions.md, 3). Names that come back from a bucket are hostile input: `parse`
-accepts exactly what `create` makes, so no stored name can climb out of its prefix.
+A snapshot ID has the form `<taken_at>-<token>`, such as `20260820T030000Z-9f2c41d07b6a`. It does not include the
+revision, because the upload needs its key before the revision can be read from the file (docs/decisions.md, 3).
+
+Keys listed from a store are untrusted. `SnapshotId.parse` accepts only this form, so an ID cannot escape its prefix.
 """
 
 from __future__ import annotations
@@ -38,34 +42,38 @@ VOUCHED_NAME = "vouched.json"
 COMPANIONS_NAME = "companions"
 PROOFS_FOLDER = "proofs/"
 NAME_FOR_THE_FIRST = "default"
-"""What a cluster is called where none was named, and the store holds none."""
+"""The cluster name that is used if no name is specified and the store contains no cluster."""
 
 _TIME = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _ID = re.compile(r"(?P<time>\d{8}T\d{6}Z)-(?P<token>[0-9a-f]{12})", re.ASCII)
 _CLUSTER_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 
 
-def time_text(moment: datetime) -> str:
-    """Return an aware moment as UTC without colons: `20260820T030000Z`."""
-    at = moment.astimezone(UTC)
-    return f"{at.year * 10_000 + at.month * 100 + at.day}T{at.hour * 10_000 + at.minute * 100 + at.second:06}Z"
+def time_text(timestamp: datetime) -> str:
+    """Format a timezone-aware timestamp in compact UTC form, such as `20260820T030000Z`."""
+    utc = timestamp.astimezone(UTC)
+    return f"{utc.year * 10_000 + utc.month * 100 + utc.day}T{utc.hour * 10_000 + utc.minute * 100 + utc.second:06}Z"
 
 
 def parse_time_text(text: str) -> datetime:
-    """Return the aware UTC moment of `time_text`. Raises ValueError."""
+    """Parse a UTC timestamp such as `20260820T030000Z`. Raises ValueError if it is invalid."""
     if not _TIME.fullmatch(text):
         raise ValueError(f"invalid timestamp {text[:80]!r}, expected a format such as 20260820T030000Z")
     return datetime.fromisoformat(text)
 
 
 def is_cluster_name(text: str) -> bool:
-    """Tell whether `text` may name a cluster: 1-63 of a-z 0-9 . _ -, beginning and ending with a letter or digit."""
+    """Return whether `text` is a valid cluster name.
+
+    A name consists of 1 to 63 lowercase letters, digits, periods, underscores or hyphens. It must start and end with a
+    letter or digit, and must not contain `..`.
+    """
     return bool(_CLUSTER_NAME.fullmatch(text)) and ".." not in text
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class SnapshotId:
-    """The name of one snapshot; sorts by time. `token` is 48 random bits as hex."""
+    """The ID of a snapshot. IDs sort by time, and `token` is 48 random bits in hexadecimal."""
 
     taken_at: datetime
     token: str
@@ -75,12 +83,15 @@ class SnapshotId:
 
     @classmethod
     def create(cls, taken_at: datetime, token: str) -> SnapshotId:
-        """Return an id for a snapshot begun at `taken_at` (aware; seconds are kept). Raises ValueError."""
+        """Create an ID from a snapshot's timezone-aware start time, truncated to seconds.
+
+        Raises ValueError if the time or the token is invalid.
+        """
         return cls.parse(f"{time_text(taken_at)}-{token}")
 
     @classmethod
     def parse(cls, text: str) -> SnapshotId:
-        """Return the id that `text` spells. Raises ValueError for anything that `create` would not make."""
+        """Parse a snapshot ID. Raises ValueError if it is invalid."""
         match = _ID.fullmatch(text)
         if match is None:
             raise ValueError(f"invalid snapshot ID: {text[:80]!r}")
@@ -89,7 +100,7 @@ class SnapshotId:
 
 @dataclass(frozen=True, slots=True)
 class ClusterLayout:
-    """The keys of one cluster's objects below a store's root. `prefix` has no leading or trailing slash."""
+    """Builds the object keys for one cluster in a store. `prefix` has no leading or trailing slash."""
 
     prefix: str
     cluster: str
@@ -97,31 +108,31 @@ class ClusterLayout:
     @property
     def root(self) -> str:
         """The folder of the cluster, with a trailing slash."""
-        parts = [p for p in (self.prefix, FORMAT_VERSION, self.cluster) if p]
+        parts = [part for part in (self.prefix, FORMAT_VERSION, self.cluster) if part]
         return "/".join(parts) + "/"
 
     def place(self, key: str) -> str:
-        """Return where an object of the cluster lies, whatever the prefix is: what its signature holds for."""
+        """Return the path that an object's signature is bound to. The path does not depend on the store's prefix."""
         return f"{self.cluster}/{key.removeprefix(self.root)}"
 
     @property
     def marker(self) -> str:
-        """The ownership marker that keeps two clusters from sharing a prefix."""
+        """The key of the ownership marker, which prevents two clusters from sharing a prefix."""
         return f"{self.root}cluster.json"
 
     @property
     def newest(self) -> str:
-        """Which signed snapshots no manifest names yet."""
+        """The key of the list of signed snapshots that no later manifest references yet."""
         return f"{self.root}newest.json"
 
     @property
     def index(self) -> str:
-        """What the records of many snapshots say, for those who would have to read them all."""
+        """The key of the catalog index, which saves readers from downloading every manifest."""
         return f"{self.root}index"
 
     @property
     def upkeep(self) -> str:
-        """Which member is being defragmented, and what it last brought."""
+        """The key of the record of running and past defragmentations."""
         return f"{self.root}upkeep.json"
 
     @property
@@ -144,7 +155,7 @@ class ClusterLayout:
         return self.folder(snapshot_id) + PIN_NAME
 
     def vouched(self, snapshot_id: SnapshotId) -> str:
-        """Where somebody vouches for a snapshot that was not signed when it was taken."""
+        """Return the key of the record that signs a snapshot after it was taken."""
         return self.folder(snapshot_id) + VOUCHED_NAME
 
     def companions(self, snapshot_id: SnapshotId) -> str:
@@ -152,7 +163,7 @@ class ClusterLayout:
 
     @property
     def claims(self) -> str:
-        """Where replicas say which slots of the schedule they work on, and which snapshot is a slot's."""
+        """The prefix of the records that replicas use to coordinate scheduled snapshots."""
         return f"{self.root}claims/"
 
     def claims_of(self, slot: datetime) -> str:
@@ -163,7 +174,7 @@ class ClusterLayout:
 
     @property
     def removed(self) -> str:
-        """Where a line stays of each snapshot that was removed on purpose."""
+        """The prefix of the records of deliberately deleted snapshots."""
         return f"{self.root}removed/"
 
     def removed_line(self, snapshot_id: SnapshotId) -> str:
@@ -175,9 +186,9 @@ class ClusterLayout:
 
     @property
     def changes(self) -> str:
-        """Where the log of changes is."""
+        """The prefix of the change log."""
         return f"{self.root}changes/"
 
     def stretch(self, snapshot_id: SnapshotId) -> str:
-        """Where the changes are that were recorded from a snapshot on."""
+        """Return the prefix of the change log segments whose recording started at this snapshot."""
         return f"{self.changes}{snapshot_id}/"

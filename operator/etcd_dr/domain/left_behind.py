@@ -1,13 +1,13 @@
-"""What is in a Kubernetes database and may be gone from the world by the time that it wakes up.
+"""Kubernetes state in a snapshot that may be stale after a restore.
 
-- An API server keeps its address in etcd, under a lease of 15 s (`masterleases`). Without a lease it stays for ever,
-  and a part of all requests from within the cluster goes there. Every API server that runs writes its own again within
-  10 s.
-- A webhook that must answer (`failurePolicy: Fail`), and whose Service is not there or leads nowhere, refuses every
-  write that it is meant for: also those that would bring its workload back.
-- Nodes are kept for the control plane alone. Of all there are some: a cluster may have thousands.
-- Names come out of a store, and go into commands: only those that Kubernetes takes do.
-- It is part of every manifest, so it imports nothing that reads objects: `objects/inventory.py` finds all of this.
+- An API server stores its address under `masterleases` with a 15-second lease. An address without a lease never expires
+  and keeps receiving a share of in-cluster requests. A running API server rewrites its address within 10 seconds.
+- A webhook with `failurePolicy: Fail` and no working backend rejects all matching writes, including the writes that
+  would restart its backend.
+- Node objects may describe machines that no longer exist. Only control-plane nodes are recorded.
+
+Names read from a store are untrusted, so they are validated before they are used in commands. Every manifest includes
+these records, so the code that decodes objects to collect them is in a separate module, `domain/objects/inventory.py`.
 """
 
 from __future__ import annotations
@@ -24,38 +24,42 @@ from etcd_dr.domain.records import StoredRecord
 from etcd_dr.hints import ShellCommand, hint
 
 MOST = 20
-"""So many of each are kept."""
+"""The maximum number of recorded addresses, nodes or webhooks. A cluster may have thousands."""
 WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
 _PREFIX = re.compile(r"[-./\w]{0,200}", re.ASCII)
 
 
 def address_of(key: str) -> str:
-    """Return the address of an API server that a key is of; empty for any other key."""
-    before, _, address = key.rpartition("/masterleases/")
+    """Return the API server address in a `masterleases` key, or an empty string for any other key."""
+    prefix, _, address = key.rpartition("/masterleases/")
     try:
-        return str(ipaddress.ip_address(address)) if _PREFIX.fullmatch(before) else ""
+        return str(ipaddress.ip_address(address)) if _PREFIX.fullmatch(prefix) else ""
     except ValueError:
         return ""
 
 
-def _address_keys(said: Any) -> tuple[str, ...]:
-    """Return what are such keys: a recovery removes them, and whoever can write to the store must not
-    have others removed."""
-    found = said if isinstance(said, list | tuple) else ()
-    return tuple(key for key in found if isinstance(key, str) and address_of(key))[:MOST]
+def _address_keys(value: Any) -> tuple[str, ...]:
+    """Filter out all values that are not `masterleases` keys.
+
+    A recovery deletes these keys, so a forged manifest must not be able to list any other key.
+    """
+    keys = value if isinstance(value, list | tuple) else ()
+    return tuple(key for key in keys if isinstance(key, str) and address_of(key))[:MOST]
 
 
 class KeptNode(StoredRecord):
-    """A node of the control plane, and every address and name that it says it has."""
+    """A control-plane node, with the addresses and host names that it reports."""
 
     name: str
     addresses: tuple[str, ...] = ()
 
 
 class ClosedWebhook(StoredRecord):
-    """A webhook that refuses what it is asked for, because its Service leads nowhere. `place`: its
-    number in the configuration."""
+    """An admission webhook that rejects requests because its Service has no working backend.
+
+    `place` is the index of the webhook in its configuration.
+    """
 
     kind: str
     configuration: str
@@ -66,7 +70,7 @@ class ClosedWebhook(StoredRecord):
 
 
 class KubernetesLeft(StoredRecord):
-    """What a Kubernetes database has that may be gone."""
+    """Kubernetes state in the database that may be stale after a restore."""
 
     addresses: Annotated[tuple[str, ...], BeforeValidator(_address_keys)] = ()
     """The keys of API server addresses that have no lease and therefore do not expire."""
@@ -77,7 +81,7 @@ class KubernetesLeft(StoredRecord):
 
 
 def is_name(text: str) -> bool:
-    """Whether Kubernetes would take it for a name, which is safe in a command then."""
+    """Return whether `text` is a valid Kubernetes object name, and therefore safe to use in a shell command."""
     return _NAME.fullmatch(text) is not None
 
 
@@ -87,33 +91,34 @@ def delete_nodes(names: Iterable[str] = ()) -> str:
     The command requires a kubeconfig. After a restore from another cluster's snapshot, the original cluster may still
     have nodes with the same names, and the current context may point to it.
     """
-    said = " ".join(filter(is_name, names)) or "NAME"
+    arguments = " ".join(filter(is_name, names)) or "NAME"
     return hint(
-        ShellCommand(f"kubectl --kubeconfig FILE delete node {said}"),
+        ShellCommand(f"kubectl --kubeconfig FILE delete node {arguments}"),
         "Replace FILE with a copy of /etc/kubernetes/admin.conf from a node of this cluster.",
     )
 
 
 def switch_off(webhooks: Iterable[ClosedWebhook]) -> str:
     """Return a hint with the commands that make these webhooks fail open, one for each configuration."""
-    places: dict[tuple[str, str], list[int]] = {}
-    for each in webhooks:
-        if is_name(each.configuration) and each.kind in WEBHOOK_KINDS:
-            places.setdefault((each.kind.lower(), each.configuration), []).append(each.place)
+    indexes_by_configuration: dict[tuple[str, str], list[int]] = {}
+    for webhook in webhooks:
+        if is_name(webhook.configuration) and webhook.kind in WEBHOOK_KINDS:
+            indexes_by_configuration.setdefault((webhook.kind.lower(), webhook.configuration), []).append(webhook.place)
     commands = (
-        f"kubectl patch {kind} {name} --type=json -p '{json.dumps([_let_pass(place) for place in found])}'"
-        for (kind, name), found in places.items()
+        f"kubectl patch {kind} {name} --type=json -p '{json.dumps([_let_pass(index) for index in indexes])}'"
+        for (kind, name), indexes in indexes_by_configuration.items()
     )
     return hint(*map(ShellCommand, commands))
 
 
-def _let_pass(place: int) -> dict[str, str]:
-    return {"op": "replace", "path": f"/webhooks/{place}/failurePolicy", "value": "Ignore"}
+def _let_pass(index: int) -> dict[str, str]:
+    return {"op": "replace", "path": f"/webhooks/{index}/failurePolicy", "value": "Ignore"}
 
 
 def webhook_words(webhooks: Iterable[ClosedWebhook]) -> str:
-    """Return which webhooks are closed, and why."""
-    return ", ".join(
-        f"{each.configuration} ({each.service} {'does not exist' if each.is_missing else 'has no ready endpoints'})"
-        for each in webhooks
-    )
+    """Return a comma-separated list of the webhooks, each with the reason why it is unavailable."""
+    descriptions = []
+    for webhook in webhooks:
+        reason = "does not exist" if webhook.is_missing else "has no ready endpoints"
+        descriptions.append(f"{webhook.configuration} ({webhook.service} {reason})")
+    return ", ".join(descriptions)

@@ -1,9 +1,10 @@
-"""Where a Kubernetes cluster keeps its objects in etcd: its prefix, and what a key says of its object.
+"""Parses the etcd keys of Kubernetes objects and detects cluster prefixes.
 
-- The API server's prefix may be any (`--etcd-prefix`), of one word or several, and one etcd may hold several clusters.
-- Each cluster has the namespaces `default` and `kube-system`, which its API server makes again: where both are, a prefix ends.
-- OpenShift has a second API server, whose objects lie below `/openshift.io`, beside those of Kubernetes.
-- A key names a collection by its plural. The group is there for definitions of custom resources, and for what they define.
+An API server can use any prefix (`--etcd-prefix`), and several clusters can share one etcd. A prefix is detected from
+the keys of the `default` and `kube-system` namespaces, which exist in every cluster. OpenShift has a second API server,
+which stores its objects under `/openshift.io`.
+
+A key contains the plural resource name. For custom resources and their definitions, it also contains the API group.
 """
 
 from __future__ import annotations
@@ -21,53 +22,76 @@ _RESOURCES = {
     ("controllers",): ("replicationcontrollers",),
     ("podsecuritypolicy",): ("podsecuritypolicies",),
 }
-"""What the API server calls otherwise in its keys."""
+"""Maps key segments to resource names, for the resources that are stored under a different name."""
 USUAL_PREFIX = "/registry"
 _OPENSHIFT = ("/kubernetes.io", "/openshift.io")
 _ROOTS = tuple(prefix.strip("/") for prefix in (USUAL_PREFIX, *_OPENSHIFT))
 SYSTEM_NAMESPACE = b"/namespaces/kube-system"
 MARKS = (SYSTEM_NAMESPACE, b"/namespaces/default")
 _DEEPEST_PREFIX = 5
-"""The words of the longest prefix that is looked for, and one before the first slash."""
+"""The maximum number of segments in a detected prefix, including the empty segment before the first slash."""
 _COLLECTIONS = frozenset(
-    b"""certificatesigningrequests clusterrolebindings clusterroles configmaps
-    controllerrevisions controllers cronjobs csidrivers csinodes csistoragecapacities daemonsets deployments endpointslices events
-    flowschemas horizontalpodautoscalers ingress ingressclasses ipaddresses jobs leases limitranges masterleases minions
-    mutatingwebhookconfigurations namespaces networkpolicies persistentvolumeclaims persistentvolumes poddisruptionbudgets pods
-    podsecuritypolicy podtemplates priorityclasses prioritylevelconfigurations ranges replicasets resourcequotas rolebindings roles
-    runtimeclasses secrets serviceaccounts servicecidrs services statefulsets storageclasses validatingadmissionpolicies
-    validatingadmissionpolicybindings validatingwebhookconfigurations volumeattachments""".split()
+    b"""certificatesigningrequests clusterrolebindings clusterroles configmaps controllerrevisions controllers cronjobs
+    csidrivers csinodes csistoragecapacities daemonsets deployments endpointslices events flowschemas
+    horizontalpodautoscalers ingress ingressclasses ipaddresses jobs leases limitranges masterleases minions
+    mutatingwebhookconfigurations namespaces networkpolicies persistentvolumeclaims persistentvolumes
+    poddisruptionbudgets pods podsecuritypolicy podtemplates priorityclasses prioritylevelconfigurations ranges
+    replicasets resourcequotas rolebindings roles runtimeclasses secrets serviceaccounts servicecidrs services
+    statefulsets storageclasses validatingadmissionpolicies validatingadmissionpolicybindings
+    validatingwebhookconfigurations volumeattachments""".split()
 )
-"""The usual first words behind a prefix. One that is missing here costs some questions."""
+"""The key segments that commonly follow a cluster prefix. If one is missing, prefix detection needs extra lookups."""
 USUAL_PREFIXES = frozenset(f"/{root}".encode() for root in _ROOTS)
 BUILT_IN_FOLDERS = frozenset(
     b"%s/%s/" % (prefix, collection)
     for prefix in USUAL_PREFIXES
     for collection in (
         *(_COLLECTIONS - {b"services"}),
-        *(b"services/specs", b"services/endpoints", b"apiregistration.k8s.io/apiservices"),
+        b"services/specs",
+        b"services/endpoints",
+        b"apiregistration.k8s.io/apiservices",
         b"apiextensions.k8s.io/customresourcedefinitions",
     )
 )
-"""Where Kubernetes keeps its own kinds: no user has chosen a word of these."""
+"""The key prefixes of built-in Kubernetes resources. They contain no user-chosen names."""
 _OWN_GROUPS = frozenset(
     (
-        *("", "apps", "autoscaling", "batch", "extensions", "policy"),
-        *("admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "certificates.k8s.io"),
-        *("coordination.k8s.io", "discovery.k8s.io", "events.k8s.io", "flowcontrol.apiserver.k8s.io"),
-        *("internal.apiserver.k8s.io", "networking.k8s.io", "node.k8s.io", "rbac.authorization.k8s.io"),
-        *("resource.k8s.io", "scheduling.k8s.io", "storage.k8s.io", "storagemigration.k8s.io"),
+        "",
+        "apps",
+        "autoscaling",
+        "batch",
+        "extensions",
+        "policy",
+        "admissionregistration.k8s.io",
+        "apiextensions.k8s.io",
+        "apiregistration.k8s.io",
+        "certificates.k8s.io",
+        "coordination.k8s.io",
+        "discovery.k8s.io",
+        "events.k8s.io",
+        "flowcontrol.apiserver.k8s.io",
+        "internal.apiserver.k8s.io",
+        "networking.k8s.io",
+        "node.k8s.io",
+        "rbac.authorization.k8s.io",
+        "resource.k8s.io",
+        "scheduling.k8s.io",
+        "storage.k8s.io",
+        "storagemigration.k8s.io",
     )
 )
 
 
 def is_own_group(group: str) -> bool:
-    """Whether a group is one of Kubernetes itself. Definitions may be in any other, `gateway.networking.k8s.io` among them."""
+    """Return whether an API group is built into Kubernetes.
+
+    The `k8s.io` suffix is not sufficient, because CRDs also use it, as in `gateway.networking.k8s.io`.
+    """
     return group in _OWN_GROUPS
 
 
 class KeyPlace(NamedTuple):
-    """What a key says of its object: the words of its collection, and the rest of the path."""
+    """The etcd key of a Kubernetes object, split into resource, API group and the remaining path segments."""
 
     resource: str
     group: str
@@ -75,26 +99,27 @@ class KeyPlace(NamedTuple):
 
     @property
     def own_resource(self) -> str:
-        """The collection, if it is one of Kubernetes itself; empty for that of a definition, which may be called the same."""
+        """The resource name, or an empty string for a custom resource, which could share a built-in resource's name."""
         return self.resource if is_own_group(self.group) else ""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterKeys:
-    """The keys of one cluster. `prefix` None: it is not known, and any usual one counts, or else any one word.
+    """The part of the etcd keyspace that belongs to one Kubernetes cluster.
 
-    `inner` are the prefixes of other clusters that begin with this one.
+    If `prefix` is None, each key is assumed to have a standard prefix or a prefix of one segment. `nested_prefixes`
+    lists the prefixes of other clusters that are located under `prefix`.
     """
 
     prefix: str | None = None
     inner: tuple[str, ...] = ()
 
     def place_of(self, key: bytes) -> KeyPlace | None:
-        """Return what a key says; None for one of another cluster, and where no object of the API lies."""
+        """Parse a key, or return None if it is not the key of an API object in this cluster."""
         text = key.decode(errors="replace")
         if self.prefix is None:
-            words = text.strip("/").split("/")
-            return _place(words[_end_of_prefix(words) :])
+            segments = text.strip("/").split("/")
+            return _place(segments[_end_of_prefix(segments) :])
         for prefix in _OPENSHIFT if self.prefix in _OPENSHIFT else (self.prefix,):
             if text.startswith(f"{prefix}/") and not any(text.startswith(f"{other}/") for other in self.inner):
                 return _place(text[len(prefix) + 1 :].split("/"))
@@ -104,104 +129,112 @@ class ClusterKeys:
 ANY_PREFIX = ClusterKeys()
 
 
-def _end_of_prefix(words: list[str]) -> int:
-    if words[0] in _ROOTS:
+def _end_of_prefix(segments: list[str]) -> int:
+    if segments[0] in _ROOTS:
         return 1
-    # A namespace may be called `registry`, too, but then only a name follows.
-    return next((number for number, word in enumerate(words[:-2]) if word in _ROOTS), 0) + 1
+    # Skip the last two segments, because a namespace or an object can also be named `registry`.
+    return next((index for index, segment in enumerate(segments[:-2]) if segment in _ROOTS), 0) + 1
 
 
 def likely_prefix(key: bytes) -> str:
-    """Return the prefix of a key of a cluster that is not known otherwise; OpenShift's two are one."""
-    words = key.decode(errors="replace").strip("/").split("/")
-    prefix = f"/{'/'.join(words[: _end_of_prefix(words)])}"
+    """Guess the cluster prefix of a key. Both OpenShift prefixes are reported as `/kubernetes.io`."""
+    segments = key.decode(errors="replace").strip("/").split("/")
+    prefix = f"/{'/'.join(segments[: _end_of_prefix(segments)])}"
     return _OPENSHIFT[0] if prefix in _OPENSHIFT else prefix
 
 
-def _place(words: list[str]) -> KeyPlace | None:
-    if len(words) < 2 or words[0] in _NO_OBJECTS:
+def _place(segments: list[str]) -> KeyPlace | None:
+    if len(segments) < 2 or segments[0] in _NO_OBJECTS:
         return None
-    said = (words[0],) if (words[0],) in _RESOURCES else (words[0], words[1])
-    if said in _RESOURCES:
-        words = [*_RESOURCES[said], *words[len(said) :]]
+    stored_name = (segments[0],) if (segments[0],) in _RESOURCES else (segments[0], segments[1])
+    if stored_name in _RESOURCES:
+        segments = [*_RESOURCES[stored_name], *segments[len(stored_name) :]]
     group = ""
-    if "." in words[0] and len(words) > 2:
-        group, *words = words
-    return KeyPlace(words[0], group, tuple(words[1:])) if words[0] and len(words) > 1 else None
+    if "." in segments[0] and len(segments) > 2:
+        group, *segments = segments
+    return KeyPlace(segments[0], group, tuple(segments[1:])) if segments[0] and len(segments) > 1 else None
 
 
 def kind_and_namespace(folder: str) -> tuple[str | None, str | None]:
-    """Return what a folder below a cluster's prefix names, such as `/pods/shop/`; the kind as kubectl takes it."""
-    words = folder.split("/")[1:]  # the last one is empty, and stands for the name of an object
-    is_half = words[1:] == [""] and (words[0] == "services" or "." in words[0])  # a group, or Services with Endpoints
-    place = None if is_half else _place(words)
-    if place is None or len(place.rest) > 2:
+    """Return the kind and namespace of a folder such as `/pods/shop/`, relative to the cluster prefix.
+
+    The kind is in the form that kubectl accepts. Either value is None if the folder does not determine it.
+    """
+    segments = folder.split("/")[1:]  # The last segment is empty and takes the place of an object name.
+    # The folder of an API group contains several kinds, and `services` contains both Services and Endpoints.
+    has_several_kinds = segments[1:] == [""] and (segments[0] == "services" or "." in segments[0])
+    parsed = None if has_several_kinds else _place(segments)
+    if parsed is None or len(parsed.rest) > 2:
         return None, None
-    return place.own_resource or f"{place.resource}.{place.group}", place.rest[0] or None
+    return parsed.own_resource or f"{parsed.resource}.{parsed.group}", parsed.rest[0] or None
 
 
 def is_usual(key: bytes) -> bool:
-    """Whether a key is that of an object where API servers keep them unless they are told otherwise."""
+    """Return whether a key belongs to an API object under a default Kubernetes or OpenShift prefix."""
     return key.startswith(tuple(f"/{root}/".encode() for root in _ROOTS)) and ANY_PREFIX.place_of(key) is not None
 
 
 def events_folder(key: bytes) -> bytes | None:
-    """Return below what the cluster of a key keeps its events, which run out by themselves; None: it is no key of Kubernetes."""
-    words = key.split(b"/")
-    for number, word in enumerate(words[1:-1][:_DEEPEST_PREFIX], 1):
-        if word in _COLLECTIONS or (number > 1 and b"." in word):
-            return b"/".join([*words[:number], b"events", b""])
+    """Return the key prefix of Events in the cluster that `key` belongs to, or None if it is not a Kubernetes key."""
+    segments = key.split(b"/")
+    for index, segment in enumerate(segments[1:-1][:_DEEPEST_PREFIX], 1):
+        if segment in _COLLECTIONS or (index > 1 and b"." in segment):
+            return b"/".join([*segments[:index], b"events", b""])
     return None
 
 
 def is_event(key: bytes) -> bool:
-    """Whether a key is that of an event."""
     folder = events_folder(key)
     return folder is not None and key.startswith(folder)
 
 
-def normal_prefix(said: str) -> str:
-    """Return a prefix as keys have it: kube-apiserver takes it with or without its slashes, and also none."""
-    return f"/{said.strip('/')}".rstrip("/")
+def normal_prefix(prefix: str) -> str:
+    """Normalize an `--etcd-prefix` value to the form used in keys.
+
+    kube-apiserver accepts the value with or without surrounding slashes, and also accepts an empty value.
+    """
+    return f"/{prefix.strip('/')}".rstrip("/")
 
 
 def marks_below(prefix: bytes) -> tuple[bytes, ...]:
-    """Return the keys that are there where a cluster has this prefix."""
-    return tuple(prefix + mark for mark in MARKS)
+    """Return the namespace keys that must exist if a cluster uses this prefix."""
+    return tuple(prefix + suffix for suffix in MARKS)
 
 
-def prefixes_among(marks: Iterable[bytes]) -> tuple[str, ...]:
-    """Return the prefixes of the clusters whose namespaces these living keys are, in the order of their names.
+def prefixes_among(live_keys: Iterable[bytes]) -> tuple[str, ...]:
+    """Return the sorted prefixes under which `live_keys` has both the `default` and the `kube-system` namespace.
 
-    Others may be among them. The resources of a definition may be called `namespaces`, too: `stored.is_mark` tells them apart.
+    Unrelated keys are ignored. A custom resource can also be named `namespaces`, so callers must exclude such keys by
+    checking their values (see `domain/objects/stored.py`).
     """
-    found: dict[bytes, set[bytes]] = {mark: set() for mark in MARKS}
-    for key in marks:
+    prefixes_by_suffix: dict[bytes, set[bytes]] = {suffix: set() for suffix in MARKS}
+    for key in live_keys:
         if key.endswith(MARKS):
-            mark = next(mark for mark in MARKS if key.endswith(mark))
-            found[mark].add(key.removesuffix(mark))
-    return tuple(sorted(prefix.decode(errors="replace") for prefix in set.intersection(*found.values())))
+            suffix = next(suffix for suffix in MARKS if key.endswith(suffix))
+            prefixes_by_suffix[suffix].add(key.removesuffix(suffix))
+    return tuple(sorted(prefix.decode(errors="replace") for prefix in set.intersection(*prefixes_by_suffix.values())))
 
 
-def possible_prefixes(key: bytes, known: Collection[bytes]) -> Iterator[bytes]:
-    """Yield what may be the prefix of a key, the shortest first; `known` are those of clusters, and may grow meanwhile.
+def possible_prefixes(key: bytes, known_prefixes: Collection[bytes]) -> Iterator[bytes]:
+    """Yield the candidate cluster prefixes of a key, shortest first.
 
-    A cluster may have `/k8s`, and another one `/k8s/prod` or `/k8s/eu/prod`: below a known one it is looked for up to the word
-    that must be a collection.
+    Prefixes can be nested, as in `/k8s` and `/k8s/eu/prod`. Under a known prefix, the search stops at the first segment
+    that is a resource or an API group. The caller may add to `known_prefixes` during iteration.
     """
-    words = key.split(b"/")
-    is_below = False
-    for number in range(1, min(len(words) - 1, _DEEPEST_PREFIX) + 1):
-        prefix = b"/".join(words[:number])
+    segments = key.split(b"/")
+    is_nested = False
+    for index in range(1, min(len(segments) - 1, _DEEPEST_PREFIX) + 1):
+        prefix = b"/".join(segments[:index])
         yield prefix
-        if is_below and (words[number - 1] in _COLLECTIONS or b"." in words[number - 1]):
+        if is_nested and (segments[index - 1] in _COLLECTIONS or b"." in segments[index - 1]):
             return
-        is_below |= prefix in known
+        is_nested |= prefix in known_prefixes
 
 
 def keys_of_each(prefixes: Iterable[str]) -> tuple[ClusterKeys, ...]:
-    """Return the keys of several clusters, none of which has those of another."""
-    known = tuple(prefixes)
+    """Return a `ClusterKeys` for each prefix, excluding the keys of any nested clusters."""
+    all_prefixes = tuple(prefixes)
     return tuple(
-        ClusterKeys(prefix, tuple(other for other in known if other.startswith(f"{prefix}/"))) for prefix in known
+        ClusterKeys(prefix, tuple(other for other in all_prefixes if other.startswith(f"{prefix}/")))
+        for prefix in all_prefixes
     )

@@ -1,8 +1,7 @@
-"""Long lists in little memory: rows wait compressed, and come back a block at a time.
+"""Compressed in-memory lists for large numbers of rows.
 
-- A row of names and numbers takes some 500 bytes as Python's objects, and 10 to 40 here.
-- Nothing goes to a disk: a list needs no scratch directory, and leaves no names behind.
-- Only what this process has pickled is unpickled, and a short list never is.
+A typical row takes about 500 bytes as Python objects, and 10 to 40 bytes compressed. Nothing is written to disk, so no
+scratch directory is needed and no object names can leak. Only data that this process pickled is unpickled.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ _RUN_ROWS = 50_000
 
 
 class PackedRows(Generic[Row]):
-    """Rows in the order in which they were added, to be read any number of times."""
+    """An append-only list that compresses its rows in blocks and can be iterated repeatedly."""
 
     def __init__(self, rows: Iterable[Row] = ()) -> None:
         self._blocks: list[bytes] = []
@@ -39,18 +38,21 @@ class PackedRows(Generic[Row]):
 
     def __iter__(self) -> Iterator[Row]:
         for block in self._blocks:
-            yield from pickle.loads(zlib.decompress(block))  # noqa: S301 - written above
+            yield from pickle.loads(zlib.decompress(block))  # noqa: S301 - pickled by `append`
         yield from self._last
 
 
 class SortedRows(Generic[Row]):
-    """Rows as `sorted` orders them, to be read any number of times: runs of `run_rows` are sorted, and merged when read."""
+    """A sorted, compressed list that can be iterated repeatedly.
+
+    Rows are sorted in batches of `run_rows`, which are merged during iteration. The sort is stable.
+    """
 
     def __init__(self, rows: Iterable[Row], *, key: Callable[[Row], Any], run_rows: int = _RUN_ROWS) -> None:
         self._key = key
         self._runs: list[PackedRows[Row]] = []
-        rest = iter(rows)
-        while run := PackedRows(sorted(islice(rest, run_rows), key=key)):
+        remaining = iter(rows)
+        while run := PackedRows(sorted(islice(remaining, run_rows), key=key)):
             self._runs.append(run)
 
     def __iter__(self) -> Iterator[Row]:

@@ -1,8 +1,7 @@
-"""Protobuf's wire format without a schema: fields read, cut and written by their numbers.
+"""Reads and edits the protobuf wire format by field number, without a schema.
 
-- Varints and length-delimited fields are what etcd and Kubernetes store. Fixed-width fields are passed over by their
-  size, groups are malformed. A message that does not parse is `Malformed`.
-- What is not cut keeps its bytes, so that a field which is not known here goes through unchanged.
+etcd and Kubernetes use varint and length-delimited fields. Fixed-width fields are returned as bytes, and groups are
+rejected. Edits preserve all other fields byte for byte, including unknown fields.
 """
 
 from __future__ import annotations
@@ -17,23 +16,23 @@ _NUMBER_AND_VALUE = itemgetter(0, 1)
 
 
 class Malformed(ValueError):
-    """The bytes are no protobuf message."""
+    """The data is not a valid protobuf message."""
 
 
-def varint(raw: bytes | memoryview, at: int) -> tuple[int, int]:
-    """Return an unsigned varint and the offset behind it."""
+def varint(raw: bytes | memoryview, offset: int) -> tuple[int, int]:
+    """Decode the unsigned varint at `offset`, and return its value and the next offset."""
     value = shift = 0
-    for byte in raw[at : at + MAX_VARINT_BYTES]:
+    for byte in raw[offset : offset + MAX_VARINT_BYTES]:
         value |= (byte & 0x7F) << shift
         shift += 7
         if byte < 0x80:
-            return value & 0xFFFF_FFFF_FFFF_FFFF, at + shift // 7
-    raise Malformed(f"unterminated varint at byte {at}")
+            return value & 0xFFFF_FFFF_FFFF_FFFF, offset + shift // 7
+    raise Malformed(f"unterminated varint at byte {offset}")
 
 
 @dataclass(slots=True)
 class Message:
-    """The fields of one message by number; of a repeated field the last one, as protobuf has it."""
+    """The fields of a protobuf message by number. If a field is repeated, its last value is used."""
 
     integers: dict[int, int] = field(default_factory=dict)
     texts: dict[int, bytes] = field(default_factory=dict)
@@ -42,7 +41,7 @@ class Message:
 
 
 def message_of(raw: bytes | memoryview) -> Message:
-    """Return a message's fields. Raises Malformed."""
+    """Parse a protobuf message. Raises MalformedProtobuf if it is invalid."""
     message = Message()
     for number, value, _, _ in _placed_fields(raw):
         if number in message.integers or number in message.texts:
@@ -55,78 +54,79 @@ def message_of(raw: bytes | memoryview) -> Message:
 
 
 def fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes]]:
-    """Yield field number and value of each field: integers for varints, bytes for the rest."""
+    """Yield the number and value of each field. Varints are integers, and all other values are bytes."""
     return map(_NUMBER_AND_VALUE, _placed_fields(raw))
 
 
 def _placed_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, int, int]]:
-    """Yield the same, each with where it begins, tag included, and where it ends."""
-    at = 0
+    """Yield the number, value, start offset and end offset of each field. The offsets include the tag."""
+    offset = 0
     end = len(raw)
-    while at < end:
-        begin = at
-        tag = raw[at]
-        # Most numbers have one byte, and a call for each would take half of the time.
-        tag, at = (tag, at + 1) if tag < 0x80 else varint(raw, at)
+    while offset < end:
+        start = offset
+        tag = raw[offset]
+        # Single-byte varints are decoded inline, because a call for each would double the run time.
+        tag, offset = (tag, offset + 1) if tag < 0x80 else varint(raw, offset)
         number = tag >> 3
         wire_type = tag & 7
         if number == 0:
             raise Malformed("invalid field number 0")
         if wire_type == 0:
-            value, at = varint(raw, at)
-            yield number, value, begin, at
+            value, offset = varint(raw, offset)
+            yield number, value, start, offset
             continue
         if wire_type == 2:
-            size, at = (raw[at], at + 1) if at < end and raw[at] < 0x80 else varint(raw, at)
+            size, offset = (raw[offset], offset + 1) if offset < end and raw[offset] < 0x80 else varint(raw, offset)
         elif wire_type in _FIXED_BYTES:
             size = _FIXED_BYTES[wire_type]
         else:
             raise Malformed(f"unsupported wire type {wire_type}")
-        if size > end - at:
-            raise Malformed(f"field {number} is truncated: expected {size} bytes, got {end - at}")
-        yield number, bytes(raw[at : at + size]), begin, at + size
-        at += size
+        if size > end - offset:
+            raise Malformed(f"field {number} is truncated: expected {size} bytes, got {end - offset}")
+        yield number, bytes(raw[offset : offset + size]), start, offset + size
+        offset += size
 
 
 def signed(value: int) -> int:
-    """Return the int64 that an unsigned varint stands for."""
+    """Reinterpret an unsigned 64-bit value as a signed int64."""
     return value - (1 << 64) if value >> 63 else value
 
 
 def encoded_varint(value: int) -> bytes:
-    """Return a number as protobuf writes it: a negative one takes ten bytes."""
+    """Encode an integer as a varint. A negative integer takes ten bytes."""
     value &= 0xFFFF_FFFF_FFFF_FFFF
-    written = bytearray()
+    encoded = bytearray()
     while value >= 0x80:
-        written.append(value & 0x7F | 0x80)
+        encoded.append(value & 0x7F | 0x80)
         value >>= 7
-    written.append(value)
-    return bytes(written)
+    encoded.append(value)
+    return bytes(encoded)
 
 
 def encoded_field(number: int, value: int | bytes | str) -> bytes:
-    """Return a field with its tag: a varint for a number, else its length and its bytes."""
+    """Encode a field with its tag. An integer becomes a varint, and any other value is length-delimited."""
     if isinstance(value, int):
         return encoded_varint(number << 3) + encoded_varint(value)
     content = value.encode() if isinstance(value, str) else value
     return encoded_varint(number << 3 | 2) + encoded_varint(len(content)) + content
 
 
-def rewritten(raw: bytes, path: Sequence[int], change: Callable[[int | bytes], int | bytes | None]) -> bytes:
-    """Return a message whose fields at a path of numbers are what `change` makes of them; None cuts the field out.
+def rewritten(raw: bytes, path: Sequence[int], transform: Callable[[int | bytes], int | bytes | None]) -> bytes:
+    """Return a copy of a message with `transform` applied to each field at `path`.
 
-    `(2, 6, 1, 11)` are the labels of a Job's template. Raises Malformed.
+    `path` is a sequence of field numbers, such as `(2, 6, 1, 11)` for the labels of a Job's pod template. If
+    `transform` returns None, the field is removed. Raises MalformedProtobuf if the message is invalid.
     """
-    kept = bytearray()
-    for number, value, begin, end in _placed_fields(raw):
+    output = bytearray()
+    for number, value, start, end in _placed_fields(raw):
         if number != path[0]:
-            kept += raw[begin:end]
+            output += raw[start:end]
             continue
         if len(path) > 1:
             if not isinstance(value, bytes):
                 raise Malformed(f"field {number} is not a message")
-            inner = rewritten(value, path[1:], change)
-            kept += encoded_field(number, inner) if inner != value else raw[begin:end]
-        elif (changed := change(value)) is not None:
-            kept += encoded_field(number, changed) if changed is not value else raw[begin:end]
-    return bytes(kept)
+            inner = rewritten(value, path[1:], transform)
+            output += encoded_field(number, inner) if inner != value else raw[start:end]
+        elif (changed := transform(value)) is not None:
+            output += encoded_field(number, changed) if changed is not value else raw[start:end]
+    return bytes(output)

@@ -1,13 +1,13 @@
-"""Who vouches for a record in the store: where its signature stands, what it is about, and what comes of judging it.
+"""The format of signed records, and the results of signature checks.
 
-- The signature is the last member of the JSON object: `…,"signature":"<base64>"}`. What is signed are the bytes before
-  it and the closing brace, so one object holds both, a reader that knows nothing of signatures passes over it, and
-  `sed` takes it out.
-- It is a signature as `ssh-keygen -Y sign` makes it (SSHSIG, OpenSSH's PROTOCOL.sshsig), and holds for one place alone:
-  its namespace is `etcd-dr:<cluster>/<key below the cluster's folder>`. A record that was copied elsewhere is not
-  signed there.
-- Digests prove that bytes did not change. Only this proves who wrote them.
-- Nothing is judged where no signer is trusted by name: then all is as it was before there were signatures.
+A signature is stored as the last member of the record's JSON object: `…,"signature":"<base64>"}`. It covers the
+preceding bytes and the closing brace. Readers without signature support ignore it, and `sed` can extract it.
+
+Signatures use the SSHSIG format of `ssh-keygen -Y sign` (OpenSSH's PROTOCOL.sshsig). The namespace is
+`etcd-dr:<cluster>/<key relative to the cluster's folder>`, so copying a record to another key invalidates its
+signature.
+
+Signatures are checked only if trusted signers are configured.
 """
 
 from __future__ import annotations
@@ -23,52 +23,52 @@ from functools import cached_property
 from etcd_dr.hints import ShellCommand, hint
 
 NAMESPACE = "etcd-dr:"
-"""What the namespaces of our signatures begin with; a key can be bound to it in an `allowed_signers` file."""
+"""The prefix of all etcd-dr signature namespaces. An `allowed_signers` file can restrict a key to this prefix."""
 KEY_TYPES = (
     "ssh-ed25519",
     "sk-ssh-ed25519@openssh.com",
     "ecdsa-sha2-nistp256",
     "sk-ecdsa-sha2-nistp256@openssh.com",
 )
-"""The keys that sign, as OpenSSH calls them; those that begin with `sk-` live in hardware."""
+"""The supported OpenSSH key types. The `sk-` types are hardware-backed."""
 SIGNERS_NAME = "allowed_signers"
-"""What the file is called in which `ssh-keygen -Y verify` looks up whose signature counts."""
+"""The name of the file that lists the trusted keys for `ssh-keygen -Y verify`."""
 
 _MEMBER = re.compile(rb',"signature":"([A-Za-z0-9+/]{40,8000}={0,2})"\}\Z')
 
 
 @dataclass(frozen=True)
 class SignedRecord:
-    """A record as it is stored, taken apart. `signature` is the binary form of SSHSIG; empty: there is none."""
+    """A stored record, split into its body and its binary SSHSIG signature, which is empty if it is unsigned."""
 
     body: bytes
     signature: bytes = b""
 
     @classmethod
     def of(cls, stored: bytes) -> SignedRecord:
-        """Return the record that `stored` holds. What only looks like a signature is left in the body."""
-        found = _MEMBER.search(stored)
-        if found is None:
+        """Split a stored record into body and signature. A malformed signature is treated as part of the body."""
+        match = _MEMBER.search(stored)
+        if match is None:
             return cls(stored)
         try:
-            return cls(stored[: found.start()] + b"}", base64.b64decode(found[1], validate=True))
+            return cls(stored[: match.start()] + b"}", base64.b64decode(match[1], validate=True))
         except binascii.Error:
             return cls(stored)
 
     def stored(self) -> bytes:
-        """Return the one object that holds both."""
+        """Return the JSON bytes to store, with the signature embedded."""
         if not self.signature:
             return self.body
         return self.body[:-1] + b',"signature":"' + base64.b64encode(self.signature) + b'"}'
 
     @cached_property
     def digest(self) -> str:
-        """What a later record names this one by: SHA-256 of what is signed, as hex."""
+        """The hexadecimal SHA-256 of the body, which later records use to reference this record."""
         return hashlib.sha256(self.body).hexdigest()
 
 
 class Standing(StrEnum):
-    """What is known of who wrote a record."""
+    """The outcome of checking a record's signature."""
 
     NOT_ASKED = "not-asked"
     SIGNED = "signed"
@@ -79,8 +79,11 @@ class Standing(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Vouching:
-    """`signer` is the name of a trusted signer, else the fingerprint of the key that signed; `key` its public key as
-    text. `is_later`: somebody looked at it and vouched for it after it was written."""
+    """The status of a record's signature and the identity of its signer.
+
+    `signer` is the name of a trusted signer, or the fingerprint of an untrusted key. `key` is the public key.
+    `is_attested` is true if the signature was added after the record was written.
+    """
 
     standing: Standing
     signer: str = ""
@@ -89,17 +92,16 @@ class Vouching:
 
     @property
     def is_enough(self) -> bool:
-        """Whether what it is about may be used without asking a person."""
+        """Whether the record can be used without confirmation from the user."""
         return self.standing in (Standing.NOT_ASKED, Standing.SIGNED)
 
     @property
     def signed_by(self) -> str | None:
-        """The name, for documents, in which what is not known is null."""
+        """The signer, or None if the signer is unknown."""
         return self.signer or None
 
     @property
     def summary(self) -> str:
-        """What a person reads."""
         match self.standing:
             case Standing.NOT_ASKED:
                 return "signature not checked (no trusted signers are configured)"
@@ -118,8 +120,7 @@ UNSIGNED = Vouching(Standing.UNSIGNED)
 
 
 def sign_it_elsewhere(cluster: str, snapshot_id: str) -> str:
-    """Return what is to be done about a snapshot that was saved here, where signers are trusted and
-    our key is none of theirs."""
+    """Return a hint for signing a snapshot that was saved on a machine without a trusted signing key."""
     return hint(
         f"Snapshot {snapshot_id} has no trusted signature and will not be selected automatically for recovery. This "
         "machine has no trusted signing key. Sign the snapshot on a machine that has the key:",
@@ -129,46 +130,46 @@ def sign_it_elsewhere(cluster: str, snapshot_id: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """A key whose signatures count: `ssh-ed25519 AAAA…`, and the name that its line gives it."""
+    """The name and OpenSSH public key of a trusted signer."""
 
     key: str
     name: str
 
     @classmethod
     def parse(cls, line: str) -> Signer:
-        """Return the signer of a line as a `.pub` file has it; without a comment the name is the fingerprint.
+        """Parse a line in OpenSSH `.pub` format. The name is the comment, or the fingerprint if there is no comment.
 
-        Raises ValueError for another kind of key, a private one, and what is no key.
+        Raises ValueError if the line is not a public key of a supported type.
         """
-        kind, _, rest = line.strip().partition(" ")
-        text, _, comment = rest.strip().partition(" ")
-        if "PRIVATE KEY" in line or kind.startswith(("AGE-SECRET", "-----")):
+        key_type, _, rest = line.strip().partition(" ")
+        encoded_key, _, comment = rest.strip().partition(" ")
+        if "PRIVATE KEY" in line or key_type.startswith(("AGE-SECRET", "-----")):
             raise ValueError("this is a private key; specify the public key, such as `ssh-ed25519 AAAA… operator@prod`")
-        if kind not in KEY_TYPES:
-            known = "ssh-ed25519, ecdsa-sha2-nistp256, or their hardware-backed variants (sk-…)"
-            what = kind if re.fullmatch(r"(ssh|ecdsa|sk)-[a-z0-9@.-]{1,60}", kind) else "this"  # which may be a secret
-            raise ValueError(f"{what} is not a supported signing key type; use {known}")
+        if key_type not in KEY_TYPES:
+            supported = "ssh-ed25519, ecdsa-sha2-nistp256, or their hardware-backed variants (sk-…)"
+            # Do not echo unrecognized input, which may be a secret.
+            subject = key_type if re.fullmatch(r"(ssh|ecdsa|sk)-[a-z0-9@.-]{1,60}", key_type) else "this"
+            raise ValueError(f"{subject} is not a supported signing key type; use {supported}")
         try:
-            blob = base64.b64decode(text, validate=True)
+            blob = base64.b64decode(encoded_key, validate=True)
         except binascii.Error as error:
-            raise ValueError(f"the {kind} key is truncated or is not valid base64") from error
-        if not blob.startswith(len(kind).to_bytes(4, "big") + kind.encode()):
-            raise ValueError(f"the key data is truncated or does not match the key type {kind}")
-        return cls(f"{kind} {text}", comment.strip() or fingerprint(blob))
+            raise ValueError(f"the {key_type} key is truncated or is not valid base64") from error
+        if not blob.startswith(len(key_type).to_bytes(4, "big") + key_type.encode()):
+            raise ValueError(f"the key data is truncated or does not match the key type {key_type}")
+        return cls(f"{key_type} {encoded_key}", comment.strip() or fingerprint(blob))
 
     @property
     def line(self) -> str:
-        """The key with its name, where it has one, as a `.pub` file and `trust.signers` have it."""
+        """The key and its optional name, in the format of a `.pub` file or a `trust.signers` entry."""
         return self.key if self.name.startswith("SHA256:") else f"{self.key} {self.name}"
 
 
 def principal(name: str) -> str:
-    """Return a signer's name as `allowed_signers` and every shell take it for a name; of a key
-    without one it is etcd-dr."""
-    plain = "" if name.startswith("SHA256:") else re.sub(r"[^A-Za-z0-9@._-]+", "-", name).strip("-")
-    return plain or "etcd-dr"
+    """Convert a signer's name to a shell-safe `allowed_signers` principal. An unnamed key becomes `etcd-dr`."""
+    sanitized = "" if name.startswith("SHA256:") else re.sub(r"[^A-Za-z0-9@._-]+", "-", name).strip("-")
+    return sanitized or "etcd-dr"
 
 
 def fingerprint(blob: bytes) -> str:
-    """Return what `ssh-keygen -l` calls a public key: `SHA256:…`."""
+    """Return the fingerprint of a public key in the `SHA256:…` format of `ssh-keygen -l`."""
     return "SHA256:" + base64.b64encode(hashlib.sha256(blob).digest()).decode().rstrip("=")

@@ -17,42 +17,43 @@ _SWITCHED = re.compile(r"\b([0-9a-f]{1,16}) switched to configuration voters=\((
 
 @dataclass(frozen=True, slots=True)
 class RaftMembers:
-    """Whom raft counts, by `meta/confState`."""
+    """The voters and learners in a raft configuration, as stored in `meta/confState`."""
 
     voters: frozenset[int]
     learners: frozenset[int] = frozenset()
 
 
 def raft_members_in_log(lines: Iterable[str], *, own_id: int) -> RaftMembers | None:
-    """Return whom raft counted last by the log of this member, None where it does not say.
+    """Return the last raft configuration in a member's log output, or None if it cannot be determined.
 
-    raft.go, switchToConfig. A start goes through all changes again, one by one, and raft holds no election before it
-    has applied them (raft.go, hup): what it says counts once something later shows that.
+    At startup, raft replays and logs every configuration change (raft.go, switchToConfig). It holds no election until
+    all changes are applied (raft.go, hup). A configuration is therefore accepted only if an election or a ready message
+    follows it.
     """
-    found = settled = None
+    latest = confirmed = None
     for line in lines:
-        if (said := _SWITCHED.search(line)) is not None and int(said[1], 16) == own_id:
-            found = RaftMembers(*(frozenset(map(int, (ids or "").split())) for ids in said.groups()[1:]))
-            settled = None
-        elif found is not None and _HAS_SETTLED.search(line):
-            settled = found
-    return settled
+        if (match := _SWITCHED.search(line)) is not None and int(match[1], 16) == own_id:
+            latest = RaftMembers(*(frozenset(map(int, (ids or "").split())) for ids in match.groups()[1:]))
+            confirmed = None
+        elif latest is not None and _HAS_SETTLED.search(line):
+            confirmed = latest
+    return confirmed
 
 
 class Misrecorded(StrEnum):
-    """What a member is really that a list is wrong about."""
+    """The actual role of a member that a member list describes incorrectly."""
 
     REMOVED = "removed"
-    """It is listed, and is no member of the cluster."""
+    """The member is listed but no longer belongs to the cluster."""
     LEARNER = "learner"
-    """It is listed as a voter, there or by the cluster, and raft counts it as a learner."""
+    """The member is a raft learner, but the stored or live member list shows it as a voter."""
     VOTER = "voter"
-    """It is listed as a learner, and raft counts its vote."""
+    """The member is a raft voter, but is listed as a learner."""
 
 
 @dataclass(frozen=True, slots=True)
 class MisrecordedMember:
-    """One member that a database's list is wrong about. `name` is empty for one that never started."""
+    """A member that a database lists incorrectly. `name` is empty if the member never started."""
 
     id: int
     name: str
@@ -68,37 +69,38 @@ class MisrecordedMember:
 
     @property
     def said(self) -> str:
-        """Name and id: after a restore the members have the names of those that were removed."""
+        """The name and ID. The ID is included because restored members reuse the names of removed members."""
         return f"{self.name or 'unnamed'} ({id_text(self.id)})"
 
 
 class VoteWitness(StrEnum):
-    """What contradicts a member list about a vote."""
+    """The source of the evidence that contradicts a member's listed role as voter or learner."""
 
     METRICS = "metrics"
-    """The member's own gauge `etcd_server_is_learner`, which follows raft's log."""
+    """The member's `etcd_server_is_learner` metric, which reflects the raft log."""
     DATABASE = "database"
-    """Raft's configuration in a database, on a node or of a snapshot."""
+    """The raft configuration in a member's database or in a snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
 class DisputedVote:
-    """A member whose vote the live member list is wrong about. `member` is as it is listed."""
+    """A member whose role as voter or learner is wrong in the live member list. `member` is the incorrect entry."""
 
     member: Member
     witness: VoteWitness
 
     @property
     def never_votes(self) -> bool:
-        """Whether the list calls it a voter; else it votes, and the list calls it a learner."""
+        """True for a learner that is listed as a voter, and False for a voter that is listed as a learner."""
         return not self.member.is_learner
 
 
 @dataclass(frozen=True, slots=True)
 class StoredMembers:
-    """What one database says. `own_id` is the member whose database it is, None where that is not known.
+    """The cluster membership according to one database.
 
-    `raft` None: it does not say, as with etcd 3.4, or its words are of the time before a restore.
+    `own_id` is the ID of the member that owns the database, if known. `raft` is None if the raft configuration is
+    missing, as in etcd 3.4, or if it predates a restore.
     """
 
     members: tuple[Member, ...]
@@ -115,56 +117,62 @@ class StoredMembers:
         removed_ids: Iterable[int] = (),
         own_id: int | None = None,
     ) -> StoredMembers:
-        """Return what counts of the records of a database."""
+        """Build the membership from a database's records, and discard the raft configuration if it is outdated."""
         listed = tuple(members)
         ids = {member.id for member in listed}
-        counted = raft.voters | raft.learners if raft is not None else frozenset()
-        is_current = bool(counted) and counted <= ids and (own_id is None or own_id in counted)
+        raft_ids = raft.voters | raft.learners if raft is not None else frozenset()
+        is_current = bool(raft_ids) and raft_ids <= ids and (own_id is None or own_id in raft_ids)
         return cls(listed, frozenset(removed_ids), raft if is_current else None, own_id)
 
     def misrecorded(self, live: Iterable[Member] | None = None) -> tuple[MisrecordedMember, ...]:
-        """Return every member that a list is wrong about, in the order of this one.
+        """Return the members that are listed incorrectly, in stored order.
 
-        `live` is the cluster's own member list as of the same moment; from before and after it, where it may change
-        meanwhile: then only what both say counts. A list without the database's own member is none that counts, and
-        nothing is said of it.
+        `live` is the live member list at the time the database was read. If the membership may have changed, pass the
+        lists from before and after the read, concatenated. A discrepancy is then reported only if both lists show it.
+        The result is empty if the database does not list its own member, because such a list is unreliable.
         """
         if self.own_id is not None and all(member.id != self.own_id for member in self.members):
             return ()
-        known: dict[int, Member] | None = None if live is None else {}
+
+        live_by_id: dict[int, Member] = {}
         for member in live or ():
-            if known is not None and (member.id not in known or member.is_learner):
-                known[member.id] = member
-        return tuple(
-            MisrecordedMember(member.id, member.name or (known or {}).get(member.id, member).name, found)
-            for member in self.members
-            if (found := self._judge(member, known)) is not None
-        )
+            if member.id not in live_by_id or member.is_learner:
+                live_by_id[member.id] = member
+
+        misrecorded = []
+        for member in self.members:
+            role = self._judge(member, None if live is None else live_by_id)
+            if role is not None:
+                name = member.name or live_by_id.get(member.id, member).name
+                misrecorded.append(MisrecordedMember(member.id, name, role))
+        return tuple(misrecorded)
 
     def _judge(self, member: Member, live: Mapping[int, Member] | None) -> Misrecorded | None:
         is_missing = live is not None and member.id not in live
         if self.raft is None:
             return Misrecorded.REMOVED if is_missing or member.id in self.removed_ids else None
         if member.id in self.raft.learners:
-            # 3.5.16 changes the address in the v2 store only, 3.5.30 in both.
-            lists = (member, live[member.id]) if live is not None and member.id in live else (member,)
-            return Misrecorded.LEARNER if any(not each.is_learner for each in lists) else None
-        # Whom raft counts was a member then, whatever a list says that is a moment older or younger.
+            # Check both lists. An address update changes only the v2 store in etcd 3.5.16, but both stores in 3.5.30.
+            entries = (member, live[member.id]) if live is not None and member.id in live else (member,)
+            return Misrecorded.LEARNER if any(not entry.is_learner for entry in entries) else None
+        # The raft configuration takes precedence, because the live list may be slightly older or newer.
         if member.id in self.raft.voters:
             return Misrecorded.VOTER if member.is_learner else None
         return Misrecorded.REMOVED if is_missing or self.own_id is not None else None
 
     @property
     def corrected(self) -> tuple[Member, ...]:
-        """The members of the cluster as this database alone tells them, each with the vote that raft gives it."""
+        """The stored member list, corrected with the raft configuration and the removed IDs in the same database."""
         return correct_members(self.members, self.misrecorded())
 
 
 def correct_members(members: Iterable[Member], misrecorded: Iterable[MisrecordedMember]) -> tuple[Member, ...]:
-    """Return a member list without what is wrong with it."""
-    wrong = {each.id: each.is_really for each in misrecorded}
+    """Return the member list without removed members and with corrected learner flags."""
+    actual_roles = {entry.id: entry.is_really for entry in misrecorded}
     return tuple(
-        replace(member, is_learner=wrong[member.id] is Misrecorded.LEARNER) if member.id in wrong else member
+        replace(member, is_learner=actual_roles[member.id] is Misrecorded.LEARNER)
+        if member.id in actual_roles
+        else member
         for member in members
-        if wrong.get(member.id) is not Misrecorded.REMOVED
+        if actual_roles.get(member.id) is not Misrecorded.REMOVED
     )

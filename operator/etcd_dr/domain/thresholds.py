@@ -14,65 +14,72 @@ _RECLAIMABLE_QUOTA_SHARE = 0.1
 
 @dataclass(frozen=True, slots=True)
 class Thresholds:
-    """Limits of single rules. A rule fires when its number is reached, unless said otherwise.
+    """The limits for health rules. Unless noted otherwise, a rule matches when a measurement reaches its limit.
 
-    `health.thresholds` in the configuration overrides single ones by these names (docs/reference/health-thresholds.md).
+    The field names are the keys of `health.thresholds` in the configuration (docs/reference/health-thresholds.md).
     """
 
     slow_round_trip_seconds: float = 1.0
-    """Status or a linearizable read took this long; etcd itself logs applies above 0.1 s as slow."""
+    """The latency limit for a status request or a linearizable read. etcd logs applies over 0.1 s as slow."""
     learner_stuck_seconds: float = 900.0
-    """A learner is meant to be promoted in minutes; it adds no vote until then (etcd's learner design)."""
+    """How long a member may remain a learner. etcd's learner design expects a promotion within minutes."""
     applied_lag_warning: float = 1000.0
     applied_lag_critical: float = 5000.0
-    """Entries committed and not applied; at 5000 etcd refuses requests (v3_server.go,
-    maxGapBetweenApplyAndCommitIndex)."""
+    """The limit for committed but unapplied raft entries.
+
+    etcd rejects requests at 5,000 entries (v3_server.go, maxGapBetweenApplyAndCommitIndex).
+    """
     revision_lag: float = 10_000.0
-    """Revisions behind the newest member: about what a snapshot transfer instead of the log is made for."""
+    """The limit for a member's revision lag. At roughly this lag, the leader sends a snapshot instead of the log."""
     quota_warning_ratio: float = 0.75
     quota_critical_ratio: float = 0.85
-    """Share of the quota in use; OpenShift's alerts draw the same lines. At 1.0 all writes are refused."""
+    """The limit for the used fraction of the quota, as in OpenShift's alerts. At 1.0, etcd rejects all writes."""
     assumed_quota_bytes: float = 0.0
-    """The quota where neither status nor metrics tell it; 0: unknown, and the rule stays silent."""
+    """The quota to assume if neither the status nor the metrics report it. If 0, the rule is skipped in that case."""
     fragmented_ratio: float = 0.5
     fragmented_min_bytes: float = 100 * 1024.0 * 1024.0
-    """Less than this share of the file is in use, and at least this much can be reclaimed. See `is_fragmented`."""
+    """The minimum reclaimable space for a mostly free file to be reported as fragmented. See `is_fragmented`."""
     growth_horizon_seconds: float = 4 * 3600.0
     growth_min_history_seconds: float = 1800.0
-    """The database will reach its quota within the horizon at the pace of the history (etcd-mixin)."""
+    """The history needed to predict whether the database reaches its quota within the horizon (etcd-mixin)."""
     leader_changes_per_hour: float = 4.0
-    """Leader changes within an hour; etcd-mixin alerts at 4 in 15 minutes."""
+    """The limit for leader changes within an hour. etcd-mixin alerts on 4 changes in 15 minutes."""
     failed_proposals: float = 5.0
     failed_proposals_window_seconds: float = 900.0
-    """Failed proposals within the window (etcd-mixin)."""
+    """The period over which failed proposals are counted (etcd-mixin)."""
     fsync_advice_seconds: float = 0.010
     fsync_warning_seconds: float = 0.5
     fsync_critical_seconds: float = 1.0
-    """99th percentile of WAL fsync: etcd's hardware guide asks for 10 ms; etcd-mixin warns at 0.5 s
-    and pages at 1 s."""
+    """The limit for the 99th percentile of WAL fsync latency.
+
+    etcd's hardware guide recommends 10 ms. etcd-mixin warns at 0.5 s and pages at 1 s.
+    """
     commit_advice_seconds: float = 0.025
     commit_warning_seconds: float = 0.25
-    """99th percentile of backend commit: etcd's tuning guide asks for 25 ms; etcd-mixin warns at 0.25 s."""
+    """The limit for the 99th percentile of backend commit latency.
+
+    etcd's tuning guide recommends 25 ms. etcd-mixin warns at 0.25 s.
+    """
     disk_min_samples: float = 100.0
     disk_window_seconds: float = 600.0
-    """A percentile needs this many observations, and is taken over this window where there is a history."""
+    """The period over which disk percentiles are computed if history is available. It needs `disk_min_samples`."""
     peer_round_trip_seconds: float = 0.15
-    """99th percentile between two members (etcd-mixin)."""
+    """The limit for the 99th percentile of the round-trip time between two members (etcd-mixin)."""
     certificate_warning_days: float = 30.0
     certificate_critical_days: float = 7.0
     certificate_lifetime_share: float = 0.25
-    """Short-lived certificates are judged by their lifetime: the limits are at most this share of it."""
+    """Caps the expiry thresholds at this fraction of a certificate's lifetime, for short-lived certificates."""
     ca_warning_days: float = 90.0
     ca_critical_days: float = 30.0
-    """Replacing a CA takes a rolling change of every member, so the limits are earlier."""
+    """CA expiry is reported earlier than certificate expiry, because replacing a CA needs a rolling update."""
     clock_skew_warning_seconds: float = 1.0
     clock_skew_critical_seconds: float = 30.0
-    """Distance between clocks beyond the resolution of the reading; etcd logs a warning at 1 s (rafthttp, probing)."""
+    """The limit for clock skew beyond the measurement's resolution. etcd warns at 1 s (rafthttp, probing)."""
     snapshot_stale_warning_intervals: float = 1.5
     snapshot_stale_critical_intervals: float = 2.0
-    """Age of the newest proven snapshot, in intervals of the schedule."""
+    """The limit for the age of the newest verified snapshot, in schedule intervals."""
     version_mix_seconds: float = 3600.0
-    """Mixed minor versions are an upgrade under way for this long, and worth a warning afterwards."""
+    """How long mixed minor versions are treated as an upgrade in progress before they cause a warning."""
 
     def is_fragmented(self, status: MemberStatus, *, quota: float | None) -> bool:
         """Return whether defragmenting a member reclaims enough space to justify blocking it.
@@ -90,12 +97,12 @@ class Thresholds:
         return is_mostly_free or status.db_size_bytes >= self.quota_warning_ratio * quota
 
     def with_overrides(self, overrides: Mapping[str, float]) -> Self:
-        """Return these with single values replaced. Raises ConfigError for an unknown name or a negative value."""
-        known = {field.name for field in fields(self)}
+        """Return a copy with the overrides applied. Raises ConfigError for an unknown name or a negative value."""
+        valid_names = {field.name for field in fields(self)}
         for name, value in overrides.items():
-            if name not in known:
+            if name not in valid_names:
                 raise ConfigError(
-                    f"unknown threshold {name!r}; the valid names are {', '.join(sorted(known))}",
+                    f"unknown threshold {name!r}; the valid names are {', '.join(sorted(valid_names))}",
                     subject="health.thresholds",
                     next_step="Use one of the names listed in `etcd-dr docs health-thresholds`.",
                 )

@@ -1,12 +1,10 @@
-"""What fills a database: keys, bytes and old revisions by key prefix, as a table of the largest rows.
+"""Summarizes the space usage of a database by key prefix.
 
-- A row is a prefix that ends with a slash, and a record counts in the longest one that its key begins with. The empty
-  prefix takes the rest, so the rows add up to the whole bucket `key`.
-- The smallest prefixes give way to their parents: a thousand small namespaces become one row of their kind, and the
-  small kinds of a tenant one row of that tenant.
-- Kind and namespace are read from a prefix where it lies below that of a Kubernetes cluster. No value is looked at.
-- Manifests are not encrypted, and prefixes are users' text. `without_names` has only words of Kubernetes itself.
-- A listing reads every manifest, so a row is stored as one short text, and parsed when it is shown.
+Each row is a prefix with a trailing slash, and each record counts toward its longest matching prefix. The empty prefix
+collects the remainder, so the rows add up to the entire `key` bucket. Small prefixes are merged into their parents.
+Kubernetes kinds and namespaces are derived from the keys, without reading any values.
+
+Rows are stored as short strings and parsed only for display, because listing snapshots reads every manifest.
 """
 
 from __future__ import annotations
@@ -21,23 +19,30 @@ from etcd_dr.domain.text import size
 from etcd_dr.hints import ShellCommand, hint
 
 MOST_ROWS = 16
-"""The one for the rest included."""
+"""The maximum number of rows, including the row for all remaining keys."""
 _LEAST_SHARE = 0.001
-"""Of all bytes: a prefix with fewer gets no row."""
+"""The fraction of the total size that a prefix needs to get its own row."""
 _MOST_COUNTED = 64
 _MOST_WORDS = 7
-"""The longest prefix of a cluster, group, resource and namespace."""
+"""Enough key segments for the longest cluster prefix, an API group, a resource and a namespace."""
 _MARKS = (b"/namespaces/", b"/ranges/")
-"""Every Kubernetes cluster has keys in both, right below its prefix."""
+"""Folders that exist directly under the prefix of every Kubernetes cluster."""
 _ROW = re.compile(r"(\d{1,19}) (\d{1,19}) (\d{1,19}) (\d{1,19}) (.*)", re.ASCII | re.DOTALL)
 
 Figures = tuple[int, int, int, int]
-"""Live keys and their bytes, old revisions and their bytes. A record's bytes are revision, key and value as stored."""
+"""The number and size of live keys, followed by the number and size of old revisions.
+
+Sizes are in bytes and include the stored revision, key and value.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class UsageRow:
-    """One prefix. `is_rest`: without the keys of other rows below it. `etcd_prefix` None: it is not Kubernetes'."""
+    """The space usage of one key prefix.
+
+    `is_rest` is true if the row excludes longer prefixes that have their own rows. `etcd_prefix` is None if the keys do
+    not belong to a Kubernetes cluster.
+    """
 
     prefix: str
     is_rest: bool
@@ -52,7 +57,10 @@ class UsageRow:
 
 @dataclass(frozen=True, slots=True)
 class UsageTable:
-    """The rows, largest first, and the rest of all keys last. `free_bytes` are the free pages of the file."""
+    """The space usage of a database, with the largest prefixes first and the remainder last.
+
+    `free_bytes` is the size of the free pages in the file.
+    """
 
     rows: tuple[UsageRow, ...]
     total: UsageRow
@@ -61,7 +69,7 @@ class UsageTable:
 
     @property
     def summary(self) -> str:
-        """What upkeep would give back."""
+        """A description of the space that compaction and defragmentation would reclaim."""
         old = size(self.total.old_bytes)
         free = size(self.free_bytes)
         return (
@@ -71,25 +79,25 @@ class UsageTable:
 
     @property
     def headings(self) -> tuple[str, ...]:
-        """Of the columns that name a row."""
+        """The headings of the columns that label the rows."""
         return ("Kind", "Namespace") if any(row.kind for row in self.rows) else ("Prefix",)
 
     def names(self, row: UsageRow) -> tuple[str, ...]:
-        """Return what stands in those columns. A kind has its cluster's prefix in front where there are several."""
-        is_shared = len({each.etcd_prefix for each in self.rows} - {None}) > 1
+        """Return the label cells of a row. If there are several clusters, each kind includes its cluster's prefix."""
+        has_several_clusters = len({other.etcd_prefix for other in self.rows} - {None}) > 1
         if row is self.total:
-            what = "total"
-            where = ""
+            label = "total"
+            namespace = ""
         elif not row.prefix:
-            what = "(other)" if len(self.rows) > 1 else "(all)"
-            where = ""
+            label = "(other)" if len(self.rows) > 1 else "(all)"
+            namespace = ""
         elif row.kind is None:
-            what = f"{row.prefix} (other)" if row.is_rest else row.prefix
-            where = ""
+            label = f"{row.prefix} (other)" if row.is_rest else row.prefix
+            namespace = ""
         else:
-            what = f"{row.etcd_prefix}: {row.kind}" if is_shared else row.kind
-            where = row.namespace or ("(other)" if row.is_rest else "(all)")
-        return (what, where)[: len(self.headings)]
+            label = f"{row.etcd_prefix}: {row.kind}" if has_several_clusters else row.kind
+            namespace = row.namespace or ("(other)" if row.is_rest else "(all)")
+        return (label, namespace)[: len(self.headings)]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,25 +122,27 @@ class StoredUsage:
 
     @property
     def table(self) -> UsageTable | None:
-        """The rows, parsed; None: they are not as this release writes them."""
-        parsed = [found.groups() for found in map(_ROW.fullmatch, self.rows[:MOST_ROWS]) if found]
+        """The parsed rows, or None if they are not in the format that this release writes."""
+        parsed = [match.groups() for match in map(_ROW.fullmatch, self.rows[:MOST_ROWS]) if match]
         if len(parsed) != len(self.rows):
             return None
-        figures = {prefix: (int(a), int(b), int(c), int(d)) for a, b, c, d, prefix in parsed}
-        rows = tuple(self._row(prefix, figures) for prefix in figures)
-        total = UsageRow("", False, *_sum(figures.values()))
+        counts = {prefix: (int(a), int(b), int(c), int(d)) for a, b, c, d, prefix in parsed}
+        rows = tuple(self._row(prefix, counts) for prefix in counts)
+        total = UsageRow("", False, *_sum(counts.values()))
         return UsageTable(rows, total, self.free_bytes, self.has_names)
 
-    def _row(self, prefix: str, figures: Mapping[str, Figures]) -> UsageRow:
-        is_rest = any(other != prefix and other.startswith(prefix) for other in figures)
-        cluster = max((each for each in self.etcd_prefixes if prefix.startswith(f"{each}/")), key=len, default=None)
+    def _row(self, prefix: str, counts: Mapping[str, Figures]) -> UsageRow:
+        is_rest = any(other != prefix and other.startswith(prefix) for other in counts)
+        cluster = max(
+            (candidate for candidate in self.etcd_prefixes if prefix.startswith(f"{candidate}/")), key=len, default=None
+        )
         kind, namespace = (None, None) if cluster is None else kind_and_namespace(prefix[len(cluster) :])
-        return UsageRow(prefix, is_rest, *figures[prefix], cluster, kind, namespace)
+        return UsageRow(prefix, is_rest, *counts[prefix], cluster, kind, namespace)
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """What an examination has counted: each record in the longest of the prefixes that were `worth_counting`."""
+    """The space usage that a database scan measured for the prefixes from `select_prefixes_to_count`."""
 
     prefixes: Mapping[bytes, Figures]
     free_bytes: int
@@ -142,28 +152,35 @@ class Usage:
         return self.with_names().table
 
     def with_names(self) -> StoredUsage:
-        """Return the largest rows."""
+        """Return the largest prefixes, which may contain namespaces and other user-chosen names."""
         return self._stored(self.prefixes, has_names=True)
 
     def without_names(self) -> StoredUsage:
-        """Return the largest of Kubernetes' built-in kinds below its usual prefixes; everything else is the rest."""
+        """Return the largest built-in Kubernetes kinds, with all other keys combined in one row.
+
+        The result contains no user-chosen names, so it is safe to store in an unencrypted manifest.
+        """
         return self._stored(_counted_in(self.prefixes, BUILT_IN_FOLDERS), has_names=False)
 
     def _stored(self, prefixes: Mapping[bytes, Figures], *, has_names: bool) -> StoredUsage:
         rows = _counted_in(prefixes, _largest(prefixes, rolls_up=has_names))
         order = sorted(rows, key=lambda prefix: (not prefix, -_size(rows[prefix]), prefix))
-        first, second = ({each.removesuffix(mark) for each in prefixes if each.endswith(mark)} for mark in _MARKS)
-        clusters = sorted(first & second | USUAL_PREFIXES)
+        with_namespaces, with_ranges = (
+            {prefix.removesuffix(marker) for prefix in prefixes if prefix.endswith(marker)} for marker in _MARKS
+        )
+        clusters = sorted(with_namespaces & with_ranges | USUAL_PREFIXES)
         return StoredUsage(
             rows=tuple(" ".join([*map(str, rows[prefix]), _text(prefix)]) for prefix in order),
-            etcd_prefixes=tuple(_text(each) for each in clusters if any(row.startswith(each + b"/") for row in rows)),
+            etcd_prefixes=tuple(
+                _text(prefix) for prefix in clusters if any(row.startswith(prefix + b"/") for row in rows)
+            ),
             free_bytes=self.free_bytes,
             has_names=has_names,
         )
 
 
 def how_to_see_more(table: UsageTable | None, *, revision: int) -> str:
-    """Return how to get the table that a snapshot's manifest lacks, or its names; empty: it has both."""
+    """Return a hint for getting the usage details that a manifest lacks, or an empty string if it has them all."""
     command = f"etcd-dr snapshot status --at-revision {revision} --full"
     if table is None:
         return hint("Space usage was not recorded for this snapshot. Calculate it now:", ShellCommand(command))
@@ -176,62 +193,73 @@ def how_to_see_more(table: UsageTable | None, *, revision: int) -> str:
 
 
 def worth_counting(sample: Mapping[bytes, int]) -> set[bytes]:
-    """Return the prefixes that may get a row, by a sample of folders with their bytes; each with all of its parents."""
-    below = Counter(sample)
-    for words in range(max((folder.count(b"/", 1) for folder in below), default=0), 0, -1):
-        for prefix in [each for each in below if each.count(b"/", 1) == words]:
-            below[_parent(prefix)] += below[prefix] if words <= _MOST_WORDS else below.pop(prefix)
-    wanted = {b"", *(prefix for prefix, _ in below.most_common(_MOST_COUNTED)), *(BUILT_IN_FOLDERS & below.keys())}
-    while parents := set(map(_parent, wanted)) - wanted:
-        wanted |= parents
-    usual = tuple(prefix + b"/" for prefix in USUAL_PREFIXES)
-    return wanted | {each[:-1] + mark for each in wanted if each and not each.startswith(usual) for mark in _MARKS}
+    """Select the prefixes that may be large enough for a row, and all of their parents.
+
+    `sample` maps sampled key folders to their size in bytes.
+    """
+    sizes = Counter(sample)
+    for depth in range(max((folder.count(b"/", 1) for folder in sizes), default=0), 0, -1):
+        for prefix in [folder for folder in sizes if folder.count(b"/", 1) == depth]:
+            sizes[_parent(prefix)] += sizes[prefix] if depth <= _MOST_WORDS else sizes.pop(prefix)
+    selected = {b"", *(prefix for prefix, _ in sizes.most_common(_MOST_COUNTED)), *(BUILT_IN_FOLDERS & sizes.keys())}
+    while parents := set(map(_parent, selected)) - selected:
+        selected |= parents
+
+    # Also count the marker folders, which reveal Kubernetes clusters under nonstandard prefixes.
+    standard = tuple(prefix + b"/" for prefix in USUAL_PREFIXES)
+    nonstandard = [folder for folder in selected if folder and not folder.startswith(standard)]
+    return selected | {folder[:-1] + marker for folder in nonstandard for marker in _MARKS}
 
 
 def longest_among(prefixes: Collection[bytes], key: bytes) -> bytes:
-    """Return the longest of the prefixes that a key begins with; empty: none."""
+    """Return the longest of `prefixes` that matches `key`, or empty bytes if there is no match."""
     while key and key not in prefixes:
         key = _parent(key)
     return key
 
 
 def _largest(prefixes: Mapping[bytes, Figures], *, rolls_up: bool) -> Collection[bytes]:
-    """Return the prefixes that get a row. The smallest ones go to their parents, or without `rolls_up` to the rest."""
-    sizes = Counter({prefix: _size(figures) for prefix, figures in prefixes.items()})
-    least = _LEAST_SHARE * sizes.total()
+    """Select the prefixes that get their own row.
+
+    Small prefixes are merged into their parents if `rolls_up` is true, and into the remainder otherwise.
+    """
+    sizes = Counter({prefix: _size(counts) for prefix, counts in prefixes.items()})
+    min_bytes = _LEAST_SHARE * sizes.total()
     while True:
         del sizes[b""]
         ordered = sorted(sizes, key=lambda prefix: (sizes[prefix], prefix))
-        too_many = ordered[: max(0, len(ordered) - MOST_ROWS + 2) // 2]  # half of them: their parents may grow
-        leaving = too_many or [prefix for prefix in ordered[:1] if sizes[prefix] < least]
-        if not leaving:
+        # Merge only half of the excess in each pass, because the parents may grow enough to get a row.
+        excess = ordered[: max(0, len(ordered) - MOST_ROWS + 2) // 2]
+        to_merge = excess or [prefix for prefix in ordered[:1] if sizes[prefix] < min_bytes]
+        if not to_merge:
             return sizes.keys()
-        for prefix in sorted(leaving, key=len):  # a parent leaves before it gets more, and comes back with that
+        # Merge parents first, so that a merged parent reappears with only the size of its merged children.
+        for prefix in sorted(to_merge, key=len):
             sizes[_parent(prefix) if rolls_up else b""] += sizes.pop(prefix)
 
 
 def _counted_in(prefixes: Mapping[bytes, Figures], rows: Collection[bytes]) -> dict[bytes, Figures]:
-    """Add each prefix to the longest of the rows that it begins with."""
+    """Add the counts of each prefix to the longest matching row."""
     parts: dict[bytes, list[Figures]] = {}
-    for prefix, figures in prefixes.items():
-        parts.setdefault(longest_among(rows, prefix), []).append(figures)
-    return {row: _sum(figures) for row, figures in parts.items()}
+    for prefix, counts in prefixes.items():
+        parts.setdefault(longest_among(rows, prefix), []).append(counts)
+    return {row: _sum(counts) for row, counts in parts.items()}
 
 
 def _parent(prefix: bytes) -> bytes:
-    """Return it without its last word; a slash at the beginning ends none."""
+    """Remove the last segment of a prefix. The parent of a top-level folder such as `/a/` is the empty prefix."""
     return prefix[: prefix.rfind(b"/", 1, -1) + 1]
 
 
-def _size(figures: Figures) -> int:
-    return figures[1] + figures[3]
+def _size(counts: Figures) -> int:
+    return counts[1] + counts[3]
 
 
-def _sum(figures: Iterable[Figures]) -> Figures:
-    keys, key_bytes, old, old_bytes = map(sum, zip((0, 0, 0, 0), *figures, strict=True))
+def _sum(counts: Iterable[Figures]) -> Figures:
+    keys, key_bytes, old, old_bytes = map(sum, zip((0, 0, 0, 0), *counts, strict=True))
     return keys, key_bytes, old, old_bytes
 
 
 def _text(prefix: bytes) -> str:
-    """Return a prefix as text; two different ones never get the same."""
+    """Decode a prefix with escapes, so that different prefixes always give different strings."""
     return prefix.replace(b"\\", b"\\\\").decode(errors="backslashreplace")

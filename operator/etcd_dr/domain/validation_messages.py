@@ -50,35 +50,35 @@ _KINDS = {
 
 
 def mistakes(error: ValidationError) -> Iterator[tuple[str, str]]:
-    """Yield where each mistake is (`clusters.0.store`, empty for the whole) and what it is.
+    """Yield the dotted path and the message of each validation error. The path is empty for the root.
 
-    A list that lacks entries only because those that it has are wrong is no mistake of its own.
+    A "too short" error is omitted for a list that has invalid entries, because those entries are already reported.
     """
     items = error.errors(include_url=False, include_input=False)
-    holders = {item["loc"][:-1] for item in items if item["loc"]}
+    parent_paths = {item["loc"][:-1] for item in items if item["loc"]}
     for item in items:
-        if item["type"] == "too_short" and item["loc"] in holders:
+        if item["type"] == "too_short" and item["loc"] in parent_paths:
             continue
         yield ".".join(str(part) for part in item["loc"]), _said(item["type"], item["msg"], item.get("ctx") or {})
 
 
-def _said(kind: str, message: str, context: Mapping[str, Any]) -> str:
-    if kind in _TEXTS:
-        return _TEXTS[kind].format_map(context)
-    if kind in ("too_short", "too_long"):
-        return _length(kind, context, one="entry", several="entries")
-    if kind in ("string_too_short", "string_too_long"):
-        return _length(kind, context, one="character", several="characters")
-    if kind in ("value_error", "assertion_error"):
+def _said(error_type: str, message: str, context: Mapping[str, Any]) -> str:
+    if error_type in _TEXTS:
+        return _TEXTS[error_type].format_map(context)
+    if error_type in ("too_short", "too_long"):
+        return _length(error_type, context, one="entry", several="entries")
+    if error_type in ("string_too_short", "string_too_long"):
+        return _length(error_type, context, one="character", several="characters")
+    if error_type in ("value_error", "assertion_error"):
         return message.removeprefix("Value error, ").removeprefix("Assertion failed, ")
-    family, _, how = kind.rpartition("_")
-    wanted = _KINDS.get(family.split("_")[0])
-    if wanted and how in ("type", "parsing", "size", "unicode"):
-        return f"must be {wanted}"
-    return message[:1].lower() + message[1:]  # pydantic's own sentence, as the rest of one of ours
+    family, _, suffix = error_type.rpartition("_")
+    expected = _KINDS.get(family.split("_")[0])
+    if expected and suffix in ("type", "parsing", "size", "unicode"):
+        return f"must be {expected}"
+    return message[:1].lower() + message[1:]  # Fall back to pydantic's message, lowercased to continue a sentence.
 
 
-def _length(kind: str, context: Mapping[str, Any], *, one: str, several: str) -> str:
-    is_short = kind.endswith("short")
+def _length(error_type: str, context: Mapping[str, Any], *, one: str, several: str) -> str:
+    is_short = error_type.endswith("short")
     number = int(context.get("min_length" if is_short else "max_length", 0))
     return f"must have {'at least' if is_short else 'at most'} {number} {one if number == 1 else several}"

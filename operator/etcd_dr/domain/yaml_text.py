@@ -1,10 +1,10 @@
-"""All YAML that the product writes: every reader gets the same texts, keys and bytes from it.
+"""Writes YAML that all common parsers read identically.
 
-- Kubernetes reads YAML with go-yaml, the tools around it with PyYAML and others, and they disagree about bare words:
-  `n`, `1e3`, `0o17`, `1_000`, `12:30:00`, `2026-01-01`. What any of them could take for something other than text is
-  quoted, also as a key.
-- Text of several lines is a block, as people write it, wherever that keeps each byte; else it is quoted with escapes.
-- Lines are never folded, and there are no anchors.
+go-yaml, which Kubernetes uses, and PyYAML disagree about unquoted scalars such as `n`, `1e3`, `0o17`, `1_000`,
+`12:30:00` and `2026-01-01`. Any string key or value that a parser could read as another type is therefore quoted.
+
+Multiline strings use block style if that preserves every byte, and escapes otherwise. The output has no folded lines
+and no anchors.
 """
 
 from __future__ import annotations
@@ -26,24 +26,23 @@ _NUMBER = re.compile(
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
 _UNPRINTABLE = re.compile("[^\n\t\x20-\x7e\xa0-\u2027\u202a-\ud7ff\ue000-\ufefe\uff00-\ufffd\U00010000-\U0010fffe]")
-"""What a block or a bare word would lose: control characters, carriage returns, and what YAML 1.1
-takes for line ends."""
+"""Matches characters that must be escaped: control characters, carriage returns and YAML 1.1's extra line breaks."""
 
 
 def yaml_text(document: object) -> str:
-    """Return a document as YAML, in its own order, with a newline at its end."""
+    """Serialize a document as YAML, with the original key order and a trailing newline."""
     return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=1 << 30))
 
 
 def _style(text: str) -> str | None:
-    """Return how a text is written; None: bare, unless its first characters mean something."""
+    """Return the YAML scalar style for a string, or None to let PyYAML choose."""
     if _UNPRINTABLE.search(text):
         return '"'
     if "\n" in text:
         return "|"
-    # go-yaml leaves out underscores before it looks for numbers.
-    is_other = text.lower() in _WORDS or _NUMBER.fullmatch(text.replace("_", ""))
-    return "'" if is_other else None
+    # go-yaml removes underscores before it parses a number.
+    is_ambiguous = text.lower() in _WORDS or _NUMBER.fullmatch(text.replace("_", ""))
+    return "'" if is_ambiguous else None
 
 
 class _Dumper(yaml.SafeDumper):
@@ -54,13 +53,15 @@ class _Dumper(yaml.SafeDumper):
         return self.represent_scalar("tag:yaml.org,2002:str", text, style=_style(text))
 
     def analyze_scalar(self, scalar: str) -> Any:
-        """PyYAML writes no blocks with tabs or with spaces at the end of a line, which every reader keeps."""
+        """Allow block style for text with tabs or trailing spaces, which PyYAML avoids although parsers preserve
+        them.
+        """
         analysis = super().analyze_scalar(scalar)
-        analysis.allow_block = True  # asked for by `_style` alone
+        analysis.allow_block = True  # This has an effect only if `_scalar_style` requests a block.
         return analysis
 
     def determine_block_hints(self, text: str) -> str:
-        """go-yaml refuses a tab where it still looks for the indentation."""
+        """Add an indentation indicator if the text starts with a tab, because go-yaml rejects the block otherwise."""
         hints: str = super().determine_block_hints(text)
         return f"{self.best_indent}{hints}" if text.startswith("\t") else hints
 

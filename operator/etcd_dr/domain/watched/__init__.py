@@ -1,1 +1,1 @@
-"""Backups that other tools take: what a file is, when it was taken, and whether it is late."""
+"""Rules for identifying, dating and evaluating external backups, which are written by other tools."""

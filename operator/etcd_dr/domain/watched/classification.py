@@ -1,8 +1,8 @@
-"""Decides which files in a watched location are backups.
+"""Decides which files in an external backup location are backups.
 
-A file that contains an etcd database is always a backup, whatever its name. Any other file is either a failed backup
-or unrelated. An empty file can be both, so the name decides: the more a content looks like the output of a failed job,
-the weaker the name match that is required (`_REQUIRED_MATCH`).
+A file that contains an etcd database is always a backup. Any other file, such as an empty file, is either a failed
+backup or unrelated, depending on its name. The more the content resembles the output of a failed job, the weaker the
+required name match is (`_REQUIRED_MATCH`).
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class NameMatch(IntEnum):
     """How strongly a file name suggests an etcd backup, from weakest to strongest."""
 
     AUXILIARY = 0
-    """The name describes something else, such as a log, a lock or certificates."""
+    """The name indicates a file that is not a backup, such as a log, a lock or a certificate."""
     NEUTRAL = 1
     SAME_EXTENSION = 2
     """A database in the same location has the same file extensions."""
@@ -91,7 +91,7 @@ _SKIP_REASONS = {
 
 
 def describe_auxiliary_name(name: str) -> str:
-    """Return the kind of auxiliary file that `name` denotes, in the plural, or "" if it denotes none."""
+    """Return the category of an auxiliary file, such as "lock files", or an empty string for any other name."""
     stem = _ENVELOPES_AND_NUMBERS.sub("", name)  # backup.log.2.gz is a log
     for description, pattern in _AUXILIARY_NAMES:
         if pattern.fullmatch(name) or pattern.fullmatch(stem):
@@ -138,9 +138,9 @@ class BackupClassifier:
             self._extensions.add(extensions)
 
     def is_backup(self, name: str, content: Content) -> bool:
-        """Return whether a file is a backup, or stands in the place of one."""
+        """Return whether a file is a backup or the output of a failed backup job."""
         if content in _UNKNOWN_CONTENTS and not self._series:
-            # Do not report "no backups" while a file that nobody could inspect may be one.
+            # Do not report "no backups" if a file that could not be inspected may be a backup.
             return self._match(name) >= NameMatch.NEUTRAL
         return self._match(name) >= _REQUIRED_MATCH[content]
 

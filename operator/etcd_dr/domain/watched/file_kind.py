@@ -1,10 +1,8 @@
-"""What a backup file is, by its first and last bytes and its size; its name is never believed against them.
+"""Detects the format of a backup file from its size and its first and last bytes, regardless of its name.
 
-- Pure: it sees `HEAD_BYTES` from the front and `TAIL_BYTES` from the end, and opens nothing.
-- Three answers: a database of etcd, a layer around something (to be undone and looked at again), or something else,
-  with what it is in words and what to do about it.
-- A database with etcd's trailer is recognised as etcd does it: its size is 32 above a multiple of 512 (etcdutl's
-  v3_snapshot.go, hasChecksum). Without one it must be whole pages.
+A file is an etcd database, a layer such as compression that the caller must remove before trying again, or unusable. As
+in etcdutl, a database has a trailing checksum if its size is 32 bytes more than a multiple of 512 (v3_snapshot.go,
+hasChecksum). Otherwise, its size must be a multiple of the page size.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from etcd_dr.domain.database import Examination
 from etcd_dr.domain.snapshots.stream import META_MAGIC, PAGE_SIZES, TRAILER_BYTES
 from etcd_dr.hints import ShellCommand, hint
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # padding.py loads pydantic, which `snapshot status FILE` must avoid.
     from etcd_dr.domain.watched.padding import PaddingWarning
 
 HEAD_BYTES = 128 << 10
@@ -29,7 +27,7 @@ TAIL_BYTES = 64 << 10
 _SECTOR_BYTES = 512
 _META_BEGINS = struct.pack("<II", META_MAGIC, 2)  # magic and version, bbolt's db.go
 _META_OFFSET = 16
-_FIRST_PAGE = bytes(8) + b"\x04" + bytes(7)  # number 0, a meta page
+_FIRST_PAGE = bytes(8) + b"\x04" + bytes(7)  # The header of page 0, with the meta flag set.
 
 _NOT_A_DATABASE = (
     "Specify a snapshot created by `etcdctl snapshot save FILE` or `etcd-dr snapshot save`, or the file "
@@ -40,11 +38,15 @@ _FEWEST_LINE_ENDS = 4
 _HTTP_PART = re.compile(
     rb"(?:HTTP/1\.[01] \d{3}[^\r\n]*|(?P<boundary>--[^\r\n]{1,200}))\r\n(?:[A-Za-z-]+:[^\r\n]*\r\n)+\r\n"
 )
-"""The lines before a file that was sent as a form (RFC 7578), or answered by a server."""
+"""Matches the headers of an HTTP response or of a multipart form upload (RFC 7578)."""
 
 
 class FileFormat(StrEnum):
-    """`snapshot` and `database` are etcd's: with trailer and without. The layers are named as stages are."""
+    """The outermost format of a file.
+
+    SNAPSHOT and DATABASE are etcd databases with and without a trailing checksum. The values for layers, such as
+    `gzip`, match the stage names in manifests.
+    """
 
     SNAPSHOT = "snapshot"
     DATABASE = "database"
@@ -60,23 +62,22 @@ class FileFormat(StrEnum):
     ZIP = "zip"
     TAR = "tar"
     PADDED = "padded"
-    """A snapshot with its trailer, and bytes behind it that a tape, `dd` or an editor added."""
+    """A snapshot with extra bytes after its checksum, added by a tape drive, `dd` or an editor."""
     FRAMED = "framed"
-    """Text stands in front: of an HTTP upload that was kept as it came, or of a program that wrote to
-    the same output."""
+    """A file that is preceded by text, such as HTTP headers or another program's output."""
 
     OTHER = "other"
 
 
 class Content(StrEnum):
-    """What a file contains inside all of its layers. The values are stored in `watched.json`."""
+    """The type of a file's content after decompression and unpacking. The values are stored in `watched.json`."""
 
     DATABASE = "database"
     """An etcd database, intact or damaged."""
     UNDECODABLE = "undecodable"
-    """Data that is damaged too early to identify it."""
+    """Data that is too damaged to identify."""
     FAILED_OUTPUT = "failed-output"
-    """What a failed job leaves behind: no data, zeros, an error message or an incomplete archive."""
+    """Typical output of a failed job: no data, zeros, an error message or an incomplete archive."""
     ENCRYPTED = "encrypted"
     UNSUPPORTED = "unsupported"
     """A container format that etcd-dr cannot unpack."""
@@ -93,9 +94,11 @@ class Content(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class FileKind:
-    """What a file is. `description` is a phrase ("an etcd snapshot with its trailer"), `advice` a sentence for what
-    cannot be used, with a command where there is one. Something `FRAMED` lies between `start` and `end` (None: the
-    file's)."""
+    """The detected format of a file, with a description for messages and advice if the file is unusable.
+
+    For a FRAMED file, `start` and `end` are the offsets of the payload. If `end` is None, the payload extends to the
+    end of the file.
+    """
 
     format: FileFormat
     description: str
@@ -103,16 +106,16 @@ class FileKind:
     start: int = 0
     end: int | None = None
     content: Content = Content.OTHER
-    """Not meaningful for a layer."""
+    """The type of content. It is not meaningful if `is_layer` is true."""
 
     @property
     def is_database(self) -> bool:
-        """Whether it is a database that can be examined; a cut one ends in findings."""
+        """Whether the file is a database that can be examined, even if it is truncated."""
         return self.format in (FileFormat.SNAPSHOT, FileFormat.DATABASE, FileFormat.CUT_DATABASE)
 
     @property
     def is_encrypted(self) -> bool:
-        """Whether it needs a key, which another program or nobody here has."""
+        """Whether the file is encrypted with an unsupported tool or an unavailable key."""
         return self.content is Content.ENCRYPTED
 
     @property
@@ -121,7 +124,10 @@ class FileKind:
 
 
 def recognise(*, head: bytes, tail: bytes, size_bytes: int) -> FileKind:
-    """Return what a file is. `head` and `tail` are its first and last bytes, or all of a small one."""
+    """Detect the format of a file from its first `HEAD_BYTES` and last `TAIL_BYTES`.
+
+    For a small file, `head` and `tail` can both be the entire file.
+    """
     if not size_bytes:
         return _EMPTY
     if (part := _HTTP_PART.match(head)) is not None:
@@ -129,8 +135,8 @@ def recognise(*, head: bytes, tail: bytes, size_bytes: int) -> FileKind:
     if _has_new_line_ends(head):
         return _COPIED_AS_TEXT
     return (
-        # Signatures first: a database's page 0 begins with its own id, which is eight zeros, while the page header of
-        # a database may well stand in clear inside a compressed file.
+        # Check magic numbers first, because a compressed file can contain a literal database page header. A database
+        # starts with eight zero bytes (the ID of page 0), so it is not mistaken for another format.
         next((kind for pattern, kind in _SIGNATURES if re.match(pattern, head, re.DOTALL)), None)
         or _database(head, size_bytes)
         or _database_behind_text(head)
@@ -176,30 +182,33 @@ def _framed(start: int, *, end: int | None = None) -> FileKind:
 
 
 def _end_of_part(boundary: bytes | None, tail: bytes, size_bytes: int) -> int | None:
-    place = tail.rfind(b"\r\n" + boundary) if boundary else -1
-    return None if place < 0 else size_bytes - len(tail) + place
+    offset = tail.rfind(b"\r\n" + boundary) if boundary else -1
+    return None if offset < 0 else size_bytes - len(tail) + offset
 
 
 def _database_behind_text(head: bytes) -> FileKind | None:
-    """Recognise a database in front of which something else was written: `kubectl exec … 2>&1 > FILE`."""
+    """Detect a database that is preceded by other output, as after `kubectl exec … 2>&1 > FILE`."""
     start = head.find(_FIRST_PAGE + _META_BEGINS)
     return _framed(start) if start > 0 else None
 
 
 def _has_new_line_ends(head: bytes) -> bool:
-    """Tell whether a terminal or FTP has put a CR before each LF; chance does that to four of them once in 2^32."""
-    ends = head.count(b"\n")
-    return b"\0" in head and ends >= _FEWEST_LINE_ENDS and head.count(b"\r\n") == ends
+    """Return whether a terminal or an FTP transfer has converted every LF in binary data to CRLF.
+
+    With four line feeds in random data, the probability of a false positive is 1 in 2^32.
+    """
+    line_feeds = head.count(b"\n")
+    return b"\0" in head and line_feeds >= _FEWEST_LINE_ENDS and head.count(b"\r\n") == line_feeds
 
 
 def _is_encoded_anew(head: bytes) -> bool:
-    """Tell whether binary data were taken for characters, and written as UTF-16 or UTF-8: text holds no zeros."""
+    """Return whether binary data was re-encoded as UTF-16 or UTF-8. Real text contains no NUL characters."""
     if head.startswith((b"\xff\xfe", b"\xfe\xff")):
         return b"\0\0" in head
     try:
         text = head.decode("utf-8")
     except UnicodeDecodeError as error:
-        if error.start < len(head) - 4:  # a character may be cut at the end
+        if error.start < len(head) - 4:  # The last character may be truncated.
             return False
         text = head[: error.start].decode("utf-8")
     return "\0" in text and (not text.isascii() or head.startswith(_FIRST_PAGE))
@@ -226,12 +235,15 @@ def _database(head: bytes, size_bytes: int) -> FileKind | None:
 
 
 def _page_size(head: bytes) -> int | None:
-    """Return the page size where either meta page is recognised; the first one may be damaged (bbolt's db.go)."""
+    """Return the page size, or None if there is no meta page.
+
+    Like bbolt (db.go), this function tries the second meta page if the first is damaged.
+    """
     if head[_META_OFFSET : _META_OFFSET + 8] == _META_BEGINS and len(head) >= _META_OFFSET + 12:
         (page_size,) = struct.unpack_from("<I", head, _META_OFFSET + 8)
         return page_size if page_size in PAGE_SIZES else 4096
     for page_size in PAGE_SIZES:
-        # The page size is part of what is looked for: a tar archive has a database's first page at offset 512.
+        # Also match the page size field, because a tar archive has the database's first page at offset 512.
         if head[page_size + _META_OFFSET :][:12] == _META_BEGINS + struct.pack("<I", page_size):
             return page_size
     return None
@@ -310,7 +322,7 @@ _SIGNATURES = (
         ),
     ),
     (rb"\x7fELF", _other("an executable")),
-    # The first record of every WAL is {type: crc}, behind its length and padding in 8 bytes (wal/encoder.go).
+    # Every WAL starts with an 8-byte frame header, followed by a CRC record (wal/encoder.go).
     (
         rb".\x00\x00\x00\x00\x00\x00[\x00\x80-\x87]\x08\x04\x10",
         _other(
@@ -330,7 +342,7 @@ _SIGNATURES = (
 
 
 def _zlib(head: bytes) -> FileKind | None:
-    """zlib has no signature: two bytes that name deflate and are divisible by 31 (RFC 1950)."""
+    """Detect zlib data, which has no magic number, by validating its two-byte header (RFC 1950)."""
     if len(head) < 6 or head[0] != 0x78 or int.from_bytes(head[:2], "big") % 31 or head[1] & 0x20:
         return None
     return FileKind(FileFormat.ZLIB, "compressed with zlib")
@@ -387,7 +399,7 @@ def _text(head: bytes) -> FileKind | None:
     try:
         text = sample.decode("utf-8")
     except UnicodeDecodeError as error:
-        if error.start < len(sample) - 4:  # a character may be cut at the end of the sample
+        if error.start < len(sample) - 4:  # The last character may be truncated.
             return None
         text = sample[: error.start].decode("utf-8")
     if any(ord(character) < 32 and character not in "\t\n\r\f" for character in text):
@@ -402,7 +414,7 @@ def _text(head: bytes) -> FileKind | None:
 
 @dataclass(frozen=True, slots=True)
 class InspectedFile:
-    """What a file is and holds. `layers` are named from the outside in; damage is in the examination."""
+    """The format of a backup file and the result of examining its database. `layers` is ordered outermost first."""
 
     path: Path
     kind: FileKind
@@ -413,5 +425,8 @@ class InspectedFile:
 
     @property
     def is_restorable(self) -> bool:
-        """Whether `etcdutl snapshot restore` takes the plain file as it is: intact, with a right trailer and no padding."""
+        """Whether `etcdutl snapshot restore` accepts the unpacked file.
+
+        The file must be intact, with a valid checksum and no padding.
+        """
         return self.examination.is_intact and self.examination.trailer.present and not self.warnings

@@ -1,13 +1,11 @@
-"""Backups that other tools write, watched where they lie: what is kept of them, and what becomes of the records.
+"""The stored state for external backups, which other tools write and etcd-dr monitors in place.
 
-- A watched file is a snapshot of our own catalogue whose data lie elsewhere. The last part of its id is a digest of the
-  file's name, size and date (`file_token`). So one listing of both stores tells what is new, what was read before, and
-  what is gone; a restart reads nothing twice, and of two that read the same file one writes the record.
-- What cannot be used is a fact as well, and kept (`WatchLedger`): a job that writes empty files every night looks fine
-  to itself.
-- The other tool removes its old files as it likes. Where a newer file is there, that is no damage
-  (domain/snapshots/catalogue.py).
-- Every listed file is evaluated or counted. The content decides whether a file is a backup (classification.py).
+Each usable file becomes a catalog snapshot whose data stays in the external store. The suffix of its ID is a digest of
+the file's name, size and modification time (`file_token`). Listing both stores is therefore enough to find new and
+deleted files. No file is read again after a restart, and concurrent readers create only one record.
+
+Unusable files are recorded in `ExternalBackupLedger`, because a backup job may not notice that it writes empty files.
+The other tool may delete old files at any time. This is not reported as damage if a newer file exists.
 """
 
 from __future__ import annotations
@@ -20,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from itertools import pairwise
+from math import ceil
 from os.path import commonprefix
 from typing import Literal
 
@@ -50,7 +49,7 @@ _FEWEST_GAPS = 2
 _LONGEST_LEARNED_INTERVAL = timedelta(days=32)
 """Longer gaps come from occasional manual backups or from outages, not from a schedule."""
 _SAME_RUN = timedelta(minutes=10)
-"""k3s takes a snapshot on every server at once, and each has a file of its own."""
+"""Files within this interval belong to one backup run. k3s, for example, writes a file on every server at once."""
 _RESTS_AFTER = timedelta(minutes=1)
 _MOST_BAD_FILES = 1000
 _EXTRA_SKIPPED_FILES = 100
@@ -58,7 +57,7 @@ _EXTRA_SKIPPED_FILES = 100
 _LOCKED = (IdentityMissing.code, DecryptionFailed.code)
 _OF_THE_FILE = (SnapshotDamaged.code, UnsupportedFormat.code, *_LOCKED)
 
-_WHOLE = re.compile(r"K10(?:[0-9a-f]{64})?::(?P<said>.*)", re.DOTALL)
+_WHOLE = re.compile(r"K10(?:[0-9a-f]{64})?::(?P<credentials>.*)", re.DOTALL)
 _FOR_AGENTS = re.compile(r"[a-z0-9]{6}\.[a-z0-9]{16}", re.ASCII)
 
 OWN_SNAPSHOTS = "snapshots created by etcd-dr"
@@ -70,14 +69,16 @@ _OWN_FILE = re.compile(
 
 
 def file_token(name: str, size_bytes: int, modified_at: datetime) -> str:
-    """Return what a file is known by: another size or date makes it another file. It ends the id of its snapshot."""
-    said = f"{name}\0{size_bytes}\0{int(modified_at.timestamp())}"
-    return hashlib.sha256(said.encode()).hexdigest()[:12]
+    """Return a short digest that identifies one version of a file. It is the suffix of the file's snapshot ID."""
+    identity = f"{name}\0{size_bytes}\0{int(modified_at.timestamp())}"
+    return hashlib.sha256(identity.encode()).hexdigest()[:12]
 
 
 class BadFile(StoredRecord):
-    """A file that was read and cannot be used. `code` is the error code, such as `snapshot.damaged` or
-    `identity.missing`."""
+    """A file that was read and cannot be used.
+
+    `code` is the error code, such as `snapshot.damaged` or `identity.missing`.
+    """
 
     name: str
     size_bytes: int
@@ -89,7 +90,10 @@ class BadFile(StoredRecord):
     is_backup: bool = True
     """False if the file is not an etcd database and nothing suggests that it was intended as a backup."""
     content: str = ""
-    """What the file contains, such as `database`, `archive` or `text`. If the value is missing or unknown, the file is read again."""
+    """The type of content, such as `database`, `archive` or `text`.
+
+    If the value is missing or unknown, the file is read again.
+    """
 
     @property
     def is_classified(self) -> bool:
@@ -98,7 +102,7 @@ class BadFile(StoredRecord):
 
     @property
     def needs_retry(self) -> bool:
-        """Whether the file is read again in later rounds, because the failure may be temporary."""
+        """Whether later scans read the file again, because the failure may be temporary."""
         return self.is_unread and (self.is_backup or self.content == Content.UNREADABLE)
 
     @property
@@ -108,17 +112,16 @@ class BadFile(StoredRecord):
 
     @property
     def token(self) -> str:
-        """What the file is known by."""
         return file_token(self.name, self.size_bytes, self.modified_at)
 
     @property
     def is_unread(self) -> bool:
-        """Whether it could not be read from here, which says nothing about it."""
+        """Whether reading the file failed for a reason that is unrelated to its content."""
         return self.code not in _OF_THE_FILE
 
     @property
     def fault(self) -> str:
-        """What is wrong in two words, for a table and for counting what is alike."""
+        """A short label for the problem, used in tables and to group files."""
         if not self.size_bytes:
             return "EMPTY"
         if self.is_unread:
@@ -135,7 +138,7 @@ class BadFile(StoredRecord):
 
     @property
     def may_be_good(self) -> bool:
-        """Whether it may be good where it is, and only nobody here can tell."""
+        """Whether the file may be a valid backup that etcd-dr could not read, decrypt or unpack."""
         return self.is_unread or self.code in _LOCKED or self._is_unsupported
 
 
@@ -152,25 +155,31 @@ class ServerToken(StoredRecord):
 
     @classmethod
     def judge(cls, names: tuple[str, ...], secret: str | None) -> ServerToken:
-        """Compare the token of a file with what a backup of k3s or RKE2 needs; None: there is none at hand.
+        """Check whether a token can decrypt a k3s or RKE2 backup. `secret` is None if no token is available.
 
-        - The certificates and keys of the cluster lie in its database, encrypted with the token's password, under
-          `/bootstrap/` and the first 12 digits of the password's SHA-256 (k3s: pkg/cluster/encrypt.go, storage.go). So
-          the name alone answers, and nothing is decrypted.
-        - A whole token is `K10<hash>::<user>:<password>`, and a password may hold colons; any other text is a password
-          itself (pkg/clientaccess/token.go). Old releases took the whole token for the password, or none at all, which
-          every server still opens.
-        - What agents join with, `abcdef.0123456789abcdef` or the file `agent-token`, opens nothing.
+        The cluster's certificates are encrypted with the token's password. Their etcd key is `/bootstrap/` followed by
+        the first 12 digits of the password's SHA-256 (k3s: pkg/cluster/encrypt.go, storage.go). Comparing key names is
+        therefore sufficient, and nothing is decrypted.
+
+        A full token has the form `K10<hash>::<user>:<password>`, and the password may contain colons. Any other text is
+        a bare password (pkg/clientaccess/token.go). Old releases used the full token or an empty string as the
+        password, and servers still accept both. Agent tokens, such as `abcdef.0123456789abcdef` or the `agent-token`
+        file, cannot decrypt a backup.
         """
         if secret is None:
             return cls(names=names)
         token = secret.rstrip("\r\n")
-        whole = _WHOLE.fullmatch(token)
-        said = whole["said"] if whole is not None else token
-        user, _, password = said.partition(":") if whole is not None else ("", "", said)
-        fits = bool({_name_for(password), _name_for(token), _name_for("")} & set(names))
-        is_for_agents = not fits and (user == "node" or _FOR_AGENTS.fullmatch(said) is not None)
-        return cls(names=names, fits=fits, is_for_agents=is_for_agents)
+        if full_token := _WHOLE.fullmatch(token):
+            credentials = full_token["credentials"]
+            user, _, password = credentials.partition(":")
+        else:
+            credentials = token
+            user = ""
+            password = token
+
+        matches = bool({_name_for(password), _name_for(token), _name_for("")} & set(names))
+        is_agent_token = not matches and (user == "node" or _FOR_AGENTS.fullmatch(credentials) is not None)
+        return cls(names=names, fits=matches, is_for_agents=is_agent_token)
 
 
 def _name_for(password: str) -> str:
@@ -178,16 +187,21 @@ def _name_for(password: str) -> str:
 
 
 class WatchedCluster(StoredRecord):
-    """One of several clusters whose backups lie in one place: its members by name, and how the names
-    of its files begin."""
+    """One of several clusters whose backups share a location.
+
+    `members` lists the member names, and `files` is the common prefix of the cluster's file names.
+    """
 
     members: tuple[str, ...]
     files: str
 
 
 class WatchLedger(StoredRecord):
-    """Additional state for a store of external backups. Each external backup is assigned a snapshot ID. To generate the
-    ID's suffix, etcd-dr hashes the file's name, size and date with SHA-256 and truncates the result."""
+    """Additional state for a store of external backups.
+
+    Each external backup is assigned a snapshot ID. To generate the ID's suffix, etcd-dr hashes the file's name, size
+    and date with SHA-256 and truncates the result.
+    """
 
     version: Literal[1] = 1
     store: str
@@ -207,14 +221,17 @@ class WatchLedger(StoredRecord):
 
     @property
     def complete_since(self) -> datetime:
-        """From when on each backup that there was is still there: what was removed before the first
-        look is not known."""
+        """The time after which every backup is known to still exist. Deletions before the first scan are unknown."""
         return max(self.looking_since, self.removed_until or self.looking_since)
 
     @property
     def faulty(self) -> tuple[BadFile, ...]:
-        """Those that were meant to be backups, the newest first."""
-        return tuple(sorted((f for f in self.bad if f.is_backup), key=lambda f: (f.taken_at, f.name), reverse=True))
+        """The unusable files that were intended as backups, newest first."""
+        return tuple(
+            sorted(
+                (file for file in self.bad if file.is_backup), key=lambda file: (file.taken_at, file.name), reverse=True
+            )
+        )
 
     @property
     def skipped(self) -> tuple[BadFile, ...]:
@@ -222,28 +239,31 @@ class WatchLedger(StoredRecord):
         return tuple(file for file in self.bad if file.is_classified and not file.is_backup)
 
     def since(self, good_at: datetime | None) -> tuple[BadFile, ...]:
-        """Return the bad ones that are newer than the newest good one, the newest first."""
-        return tuple(f for f in self.faulty if good_at is None or f.taken_at > good_at)
+        """Return the failed backups taken after `last_good_at`, newest first, or all of them if it is None."""
+        return tuple(file for file in self.faulty if good_at is None or file.taken_at > good_at)
 
 
 def clusters_in(catalogue: Catalogue) -> tuple[WatchedCluster, ...]:
-    """Return the clusters that the watched files are of, that of the newest first; empty: it is one."""
+    """Group the external backups by cluster, starting with the cluster of the newest backup.
+
+    The result is empty unless there are at least two clusters.
+    """
     groups: list[_Group] = []
     for snapshot in reversed(catalogue.snapshots):
-        watched = snapshot.summary.watched
+        file = snapshot.summary.watched
         topology = snapshot.summary.external_topology
-        marks = set(member_marks(topology)) if watched is not None else None
-        if watched is None or not marks:
+        identities = set(member_marks(topology)) if file is not None else None
+        if file is None or not identities:
             continue
-        found = _Group(marks, dict.fromkeys(member.name or member.id for member in topology), [watched.name])
-        # A member that joined later belongs to both: they were one all the time.
-        first, *rest = [*(group for group in groups if group.marks & marks), found]
+        new_group = _Group(identities, dict.fromkeys(member.name or member.id for member in topology), [file.name])
+        # Groups that share a member with this backup belong to the same cluster, so merge them.
+        first, *rest = [*(group for group in groups if group.marks & identities), new_group]
         for other in rest:
             first.take(other)
-        groups = [group for group in (*groups, found) if group not in rest]
+        groups = [group for group in (*groups, new_group) if group not in rest]
     if len(groups) < 2:
         return ()
-    return tuple(WatchedCluster(members=tuple(each.names), files=_beginning(each.files)) for each in groups)
+    return tuple(WatchedCluster(members=tuple(group.names), files=_beginning(group.files)) for group in groups)
 
 
 @dataclass(slots=True, eq=False)
@@ -259,32 +279,39 @@ class _Group:
 
 
 def _beginning(names: list[str]) -> str:
-    """Return how all these names begin, without the time in them."""
-    return names[0] if len(names) == 1 else re.sub(r"[\d:TZ_.-]+$", "", commonprefix(names), flags=re.ASCII)  # noqa: RUF071 - letter by letter
+    """Return the common prefix of the file names, without a trailing partial timestamp."""
+    if len(names) == 1:
+        return names[0]
+    prefix = commonprefix(names)  # noqa: RUF071 - a character-wise prefix is intended
+    return re.sub(r"[\d:TZ_.-]+$", "", prefix, flags=re.ASCII)
 
 
 def learned_interval(catalogue: Catalogue, ledger: WatchLedger | None) -> timedelta | None:
-    """Return how often the other tool writes, by the times of its own files; None: too few tell it.
+    """Estimate the interval between external backups, or return None if there are too few files.
 
-    It is the gap that nine of ten do not exceed: so a job that rests on weekends is not late on Sundays, and one outage
-    does not make it slow. Files of one run, as of several servers, count once.
+    The estimate is the 90th percentile of the gaps between runs. This tolerates a job that pauses on weekends, but
+    ignores a single outage. Files from the same run, such as one file for each server, count once.
     """
-    times = [s.taken_at for s in catalogue.snapshots if s.summary.watched is not None]
-    times += [f.taken_at for f in (ledger.faulty if ledger is not None else ())]
+    times = [snapshot.taken_at for snapshot in catalogue.snapshots if snapshot.summary.watched is not None]
+    times += [file.taken_at for file in (ledger.faulty if ledger is not None else ())]
     runs: list[datetime] = []
-    for moment in sorted(times):
-        if not runs or moment - runs[-1] >= _SAME_RUN:
-            runs.append(moment)
+    for taken_at in sorted(times):
+        if not runs or taken_at - runs[-1] >= _SAME_RUN:
+            runs.append(taken_at)
     gaps = sorted(later - earlier for earlier, later in pairwise(runs[-_MOST_GAPS - 1 :]))
     gaps = [gap for gap in gaps if gap <= _LONGEST_LEARNED_INTERVAL]
-    return gaps[-(-len(gaps) * 9 // 10) - 1] if len(gaps) >= _FEWEST_GAPS else None
+    if len(gaps) < _FEWEST_GAPS:
+        return None
+    return gaps[ceil(len(gaps) * 9 / 10) - 1]
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class FoundFile:
-    """One file of a watched store. `name` is its key below the store's prefix, `modified_at` has whole seconds: lists
-    and single answers of S3 differ in the rest. `clock` is how far the one was ahead of UTC that gave a name without a
-    zone (`with_clocks`)."""
+    """A file in the listing of an external backup store.
+
+    `name` is relative to the store's prefix. `modified_at` is truncated to seconds, because S3 reports different
+    precision for listings and single objects. `utc_offset` is the inferred offset for a name without a time zone.
+    """
 
     name: str
     size_bytes: int
@@ -293,51 +320,53 @@ class FoundFile:
 
     @property
     def token(self) -> str:
-        """What the file is known by."""
         return file_token(self.name, self.size_bytes, self.modified_at)
 
     @property
     def taken_at(self) -> datetime:
-        """When it was taken, as far as its name tells, else when it was written: by this the newest are read first.
+        """The estimated time of the backup, from the file name or else from the modification time.
 
-        A name that tells the day alone (`etcd-$(date +%F).db`) goes with the hour at which the file was written.
+        If the name contains only a date, as in `etcd-$(date +%F).db`, a modification time on that day is preferred.
         """
-        said = read_file_name(self.name).by_clock(self.clock)
-        if said.taken_at is None or said.taken_at > self.modified_at:
+        parsed = read_file_name(self.name).by_clock(self.clock)
+        if parsed.taken_at is None or parsed.taken_at > self.modified_at:
             return self.modified_at
-        is_of_that_day = said.is_rough and self.modified_at - said.taken_at < DAY_AND_ZONE - self.clock
-        return self.modified_at if is_of_that_day else said.taken_at
+        is_same_day = parsed.is_rough and self.modified_at - parsed.taken_at < DAY_AND_ZONE - self.clock
+        return self.modified_at if is_same_day else parsed.taken_at
 
     def rests(self, now: datetime) -> bool:
-        """Whether nobody has written to it for a minute. One that is dated ahead is judged by whether
-        it changes while it is read."""
+        """Return whether the file has been unmodified for at least a minute.
+
+        A file that is dated a minute or more in the future also qualifies. Such a file can only be checked for changes
+        while it is read.
+        """
         return abs(now - self.modified_at) >= _RESTS_AFTER
 
     def record(self, store_url: str) -> WatchedFile:
-        """Return it as a manifest names it."""
+        """Return the reference to this file that is stored in a manifest."""
         return WatchedFile(store=store_url, name=self.name, size_bytes=self.size_bytes, modified_at=self.modified_at)
 
 
 def with_clocks(files: Iterable[FoundFile]) -> list[FoundFile]:
-    """Return the files with the clocks that gave their names, each judged with the others of its series."""
-    found: list[FoundFile] = []
+    """Return the files with `utc_offset` inferred from the other files in the same series."""
+    result: list[FoundFile] = []
     series: defaultdict[tuple[str, bool], list[tuple[datetime, FoundFile]]] = defaultdict(list)
     for file in files:
-        said = read_file_name(file.name)
-        if said.taken_at is None or not said.assumption:
-            found.append(file)
+        parsed = read_file_name(file.name)
+        if parsed.taken_at is None or not parsed.assumption:
+            result.append(file)
         else:
-            series[series_of(file.name), said.is_rough].append((said.taken_at, file))
-    for (_, is_rough), named in series.items():
-        named.sort()
-        tell_clocks = clocks_of_days if is_rough else clocks_of
-        clocks = tell_clocks([(taken_at, file.modified_at) for taken_at, file in named])
-        found += [replace(file, clock=clock) for (_, file), clock in zip(named, clocks, strict=True)]
-    return found
+            series[series_of(file.name), parsed.is_rough].append((parsed.taken_at, file))
+    for (_, is_rough), dated_files in series.items():
+        dated_files.sort()
+        infer_offsets = clocks_of_days if is_rough else clocks_of
+        offsets = infer_offsets([(taken_at, file.modified_at) for taken_at, file in dated_files])
+        result += [replace(file, clock=offset) for (_, file), offset in zip(dated_files, offsets, strict=True)]
+    return result
 
 
 class NameGroup(Enum):
-    """Each group has its own read limit, so that frequent unrelated files do not displace the backups."""
+    """A category of file names. Each has its own read limit, so that unrelated files do not displace backups."""
 
     BACKUP = auto()
     NEUTRAL = auto()
@@ -365,11 +394,11 @@ class Survey:
     """The number of files beyond the read limit that do not have an auxiliary name."""
 
     def without_first(self) -> Survey:
-        """Return the survey after the first file of `to_read` has been read."""
+        """Return a copy without the first file of `to_read`."""
         return replace(self, to_read=self.to_read[1:])
 
     def with_replacement_for(self, skipped: FoundFile) -> Survey:
-        """Return the survey with the next older file added to `to_read` in place of a skipped file."""
+        """Return a copy with the next older file added to `to_read` in place of a skipped file."""
         group = NameGroup.of(skipped.name)
         if not self.reserve.get(group):
             return self
@@ -380,7 +409,7 @@ class Survey:
             to_read=tuple(sorted((*self.to_read, replacement), key=_age_order, reverse=True)),
             reserve={**self.reserve, group: tuple(rest)},
             passed_over=Counter(self.passed_over) - Counter([description]),
-            beyond_limit=self.beyond_limit - (not description),
+            beyond_limit=self.beyond_limit if description else self.beyond_limit - 1,
         )
 
 
@@ -397,40 +426,43 @@ def survey(
     now: datetime | None,
     reads_own: bool = False,
 ) -> Survey:
-    """Select the files to read: the `newest` files of each name group, not counting skipped files.
+    """Select the files to read, which are the `newest` files of each name group, not counting skipped files.
 
-    `known` has the tokens of all files that were read, and `strange` the tokens of those that were skipped. `now` is
-    None if the store lists only complete files. With `reads_own`, snapshots of etcd-dr are read if the location has no
-    other candidates.
+    `read_tokens` identifies all files that were already read, and `skipped_tokens` the subset that were not backups.
+    `now` is None if the store lists only complete files. If `include_native` is true and there are no other candidates,
+    snapshots created by etcd-dr are selected.
     """
     groups: dict[NameGroup, list[FoundFile]] = {group: [] for group in NameGroup}
-    own: list[FoundFile] = []
+    native_files: list[FoundFile] = []
     for file in with_clocks(files):
-        (own if _OWN_FILE.fullmatch(file.name) else groups[NameGroup.of(file.name)]).append(file)
-    passed_over = Counter({OWN_SNAPSHOTS: len(own)})
+        if _OWN_FILE.fullmatch(file.name):
+            native_files.append(file)
+        else:
+            groups[NameGroup.of(file.name)].append(file)
+    skipped_counts = Counter({OWN_SNAPSHOTS: len(native_files)})
     if reads_own and not groups[NameGroup.BACKUP] and not groups[NameGroup.NEUTRAL]:
-        groups[NameGroup.NEUTRAL] = [file for file in own if _OWN_DATABASE.fullmatch(file.name)]
-        passed_over[OWN_SNAPSHOTS] -= len(groups[NameGroup.NEUTRAL])
+        groups[NameGroup.NEUTRAL] = [file for file in native_files if _OWN_DATABASE.fullmatch(file.name)]
+        skipped_counts[OWN_SNAPSHOTS] -= len(groups[NameGroup.NEUTRAL])
 
     to_read: list[FoundFile] = []
-    resting_soon: list[FoundFile] = []
+    unsettled: list[FoundFile] = []
     reserve: dict[NameGroup, tuple[FoundFile, ...]] = {}
     beyond_limit = 0
-    for group, members in groups.items():
-        selected, older, replacements = _apply_limit(members, known=known, skipped=strange, newest=newest)
+    for group, group_files in groups.items():
+        selected, older, replacements = _apply_limit(group_files, known=known, skipped=strange, newest=newest)
         changing = [file for file in selected if now is not None and not file.rests(now)]
         to_read += [file for file in selected if now is None or file.rests(now)]
         reserve[group] = tuple(file for file in older[:replacements] if now is None or file.rests(now))
         if group is NameGroup.AUXILIARY:  # an active log is not a backup in progress
-            passed_over.update(describe_auxiliary_name(file.name) for file in (*changing, *older))
+            skipped_counts.update(describe_auxiliary_name(file.name) for file in (*changing, *older))
         else:
-            resting_soon += changing
+            unsettled += changing
             beyond_limit += len(older)
     return Survey(
         to_read=tuple(sorted(to_read, key=_age_order, reverse=True)),
-        resting_soon=tuple(sorted(resting_soon, key=_age_order, reverse=True)),
+        resting_soon=tuple(sorted(unsettled, key=_age_order, reverse=True)),
         reserve=reserve,
-        passed_over=+passed_over,
+        passed_over=+skipped_counts,
         beyond_limit=beyond_limit,
     )
 
@@ -446,9 +478,11 @@ def _apply_limit(
     for file in sorted(files, key=_age_order, reverse=True):
         is_within_limit = backups_left > 0 and files_left > 0
         if file.token not in known:
-            (selected if is_within_limit else older).append(file)
+            destination = selected if is_within_limit else older
+            destination.append(file)
         if is_within_limit:
-            backups_left -= file.token not in skipped
+            if file.token not in skipped:
+                backups_left -= 1
             files_left -= 1
     return selected, older, files_left
 
@@ -466,17 +500,17 @@ def classify_bad_files(
         (file for file in bad if file.token in tokens and file.is_classified), key=_age_order, reverse=True
     )
     classifier = BackupClassifier([*good_names, *(file.name for file in present if file.content == Content.DATABASE)])
-    kept: list[BadFile] = []
+    records: list[BadFile] = []
     backups_left = max(_MOST_BAD_FILES, len(NameGroup) * newest)
     skipped_left = dict.fromkeys(NameGroup, newest + _EXTRA_SKIPPED_FILES)
     for file in present:
         if classifier.is_backup(file.name, Content(file.content)):
             backups_left -= 1
             if backups_left >= 0:
-                kept.append(file.replace(is_backup=True))
+                records.append(file.replace(is_backup=True))
         else:
             group = NameGroup.of(file.name)
             skipped_left[group] -= 1
             if skipped_left[group] >= 0:
-                kept.append(file.replace(is_backup=False))
-    return tuple(kept)
+                records.append(file.replace(is_backup=False))
+    return tuple(records)

@@ -1,9 +1,7 @@
-"""What is to be said of backups that another tool writes, beside what holds for every snapshot.
+"""Findings that are specific to external backups.
 
-- `judge_files`: files that are no good, several clusters in one place, tokens. The command `watch`, health rounds and
-  readiness say the same, because they ask here.
-- `WatchAnswer`: are these backups any good? One line, and what is wrong; for the command, which may know nothing but
-  the files.
+The `watch` command, health checks and readiness checks all use `evaluate_external_files`, so they report the same
+problems. `ExternalBackupEvaluation` is the overall result for `watch`, and needs no access to the cluster.
 """
 
 from __future__ import annotations
@@ -45,34 +43,39 @@ _STEPS = {
         ShellCommand("etcd-dr watch --identity KEYFILE"),
     ),
     "NOT READ": "",
-    "NO ACCESS": "Grant etcd-dr permission to read these files. Check the file owner and mode, or s3:GetObject for a bucket.",
+    "NO ACCESS": (
+        "Grant etcd-dr permission to read these files. Check the file owner and mode, or s3:GetObject for a bucket."
+    ),
 }
 _FAULTS_WITH_DETAILS = ("EMPTY", "DAMAGED", "NO DATABASE", "NOT READ")
 """Faults whose hint also refers to the list of files."""
-_TOKEN_FILE = "/var/lib/rancher/{k3s,rke2}/server/token"  # noqa: S105 - where it lies
+_TOKEN_FILE = "/var/lib/rancher/{k3s,rke2}/server/token"  # noqa: S105 - a path, not a secret
 
 
 def judge_files(ledger: WatchLedger, *, good_at: datetime | None, are_files_listed: bool = False) -> Iterator[Finding]:
-    """Yield what speaks against the files. `good_at`: when the newest good one was taken; None: there is none.
+    """Yield findings about unusable files, backups of several clusters in one location, and the server token.
 
-    If `are_files_listed` is true, the output already lists each file, so hints do not refer to that list.
+    `last_good_at` is the time of the newest good backup, if any. If `are_files_listed` is true, the output already
+    lists each file, so the hints do not refer to that list.
     """
-    see_files = "" if are_files_listed else _SEE
+    list_hint = "" if are_files_listed else _SEE
     newer = ledger.since(good_at)
     if newer:
-        yield _bad_since(newer, see_files)
+        yield _bad_since(newer, list_hint)
     elif ledger.faulty:
         newest = ledger.faulty[0]
         files = count(len(ledger.faulty), "older file")
-        which = for_count(len(ledger.faulty), "The file", "The newest of these files")
-        what = f"{files} cannot be used. {which} {_KINDS[newest.fault][0]}"
-        step = see_files
+        subject = for_count(len(ledger.faulty), "The file", "The newest of these files")
+        summary = f"{files} cannot be used. {subject} {_KINDS[newest.fault][0]}"
+        next_step = list_hint
         if all(file.is_unread for file in ledger.faulty):
-            what = f"{files} could not be read: {_reason_of(newest)}"
-            step = _step_for(newest, see_files)
-        yield Finding("watch.bad_files", Severity.INFO, what, step, evidence=_evidence(ledger.faulty))
+            summary = f"{files} could not be read: {_reason_of(newest)}"
+            next_step = _step_for(newest, list_hint)
+        yield Finding("watch.bad_files", Severity.INFO, summary, next_step, evidence=_evidence(ledger.faulty))
     if ledger.clusters:
-        first, *others = (f"{', '.join(map(plain, c.members[:3]))} ({plain(c.files)}…)" for c in ledger.clusters)
+        first, *others = (
+            f"{', '.join(map(plain, cluster.members[:3]))} ({plain(cluster.files)}…)" for cluster in ledger.clusters
+        )
         yield Finding(
             "watch.several_clusters",
             Severity.WARNING,
@@ -161,7 +164,7 @@ def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
     if token is None or token.fits:
         return
     severity = Severity.WARNING
-    step = hint(
+    next_step = hint(
         f"Copy the token from {_TOKEN_FILE} on a server, then check it:",
         ShellCommand("etcd-dr watch --token-file FILE"),
     )
@@ -181,29 +184,29 @@ def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
             "the server token was not checked, because none was specified. You need this token to restore a k3s or "
             "RKE2 backup"
         )
-        step = hint(
+        next_step = hint(
             f"Keep a copy of {_TOKEN_FILE} outside the cluster. Check that the copy matches the backups:",
             ShellCommand("etcd-dr watch --token-file FILE"),
         )
-    yield Finding("watch.server_token", severity, summary, step, evidence={"needed": ", ".join(token.names)})
+    yield Finding("watch.server_token", severity, summary, next_step, evidence={"needed": ", ".join(token.names)})
 
 
-def _bad_since(newer: tuple[BadFile, ...], see_files: str) -> Finding:
+def _bad_since(newer: tuple[BadFile, ...], list_hint: str) -> Finding:
     newest = newer[0]
-    first = newer[-1]
-    kinds = {file.fault for file in newer}
-    when = f"{first.taken_at:%A, %Y-%m-%d %H:%M} UTC"
+    oldest = newer[-1]
+    faults = {file.fault for file in newer}
+    since = f"{oldest.taken_at:%A, %Y-%m-%d %H:%M} UTC"
     if len(newer) == 1:
-        what = _reason_of(newest) if newest.fault == "NOT READ" else plain(newest.name)
-        summary = f"the newest file {_KINDS[newest.fault][0]}: {what}"
+        description = _reason_of(newest) if newest.fault == "NOT READ" else plain(newest.name)
+        summary = f"the newest file {_KINDS[newest.fault][0]}: {description}"
     elif all(file.is_unread for file in newer):
         summary = f"the {len(newer)} newest files could not be read: {_reason_of(newest)}"
     else:
-        what = _KINDS[newest.fault][1] if len(kinds) == 1 else "unusable files"
-        summary = f"the backup job has written {len(newer)} {what} since {when}"
+        description = _KINDS[newest.fault][1] if len(faults) == 1 else "unusable files"
+        summary = f"the backup job has written {len(newer)} {description} since {since}"
     is_serious = len(newer) > 1 and not all(file.may_be_good for file in newer)
     severity = Severity.CRITICAL if is_serious else Severity.WARNING
-    return Finding("watch.bad_files", severity, summary, _step_for(newest, see_files), evidence=_evidence(newer))
+    return Finding("watch.bad_files", severity, summary, _step_for(newest, list_hint), evidence=_evidence(newer))
 
 
 def _reason_of(file: BadFile) -> str:
@@ -222,7 +225,7 @@ def _evidence(files: tuple[BadFile, ...]) -> dict[str, EvidenceValue]:
 
 @dataclass(frozen=True, slots=True)
 class WatchAnswer:
-    """`summary` is the answer in one line; a finding that says the same adds what to do."""
+    """The overall result of checking external backups, as a one-line summary and a list of findings."""
 
     summary: str
     findings: tuple[Finding, ...]
@@ -244,8 +247,11 @@ class WatchAnswer:
         resting: int = 0,
         failed_drill: Proof | None = None,
     ) -> WatchAnswer:
-        """Judge what was read. `interval`: how often the other tool writes; None: not known. `limit`: how many files
-        were read at most; `resting`: how many were left for now, because somebody may be writing to them."""
+        """Evaluate the external backups after a scan.
+
+        `interval` is the expected time between backups, if known. `limit` is the scan's read limit. `unsettled_count`
+        is the number of files that were skipped because they may still be being written.
+        """
         good = catalogue.newest_proven
         if good is None:
             first, *others = _judge_nothing_good(ledger, limit=limit, resting=resting)
@@ -261,17 +267,17 @@ class WatchAnswer:
 
 
 def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Iterator[Finding]:
-    """Yield first what answers the question."""
-    read = len(ledger.faulty)
-    is_all = not ledger.beyond_limit
-    if read and all(file.fault == "NO KEY" for file in ledger.faulty):
-        backups = f"{read} backups" if is_all else f"{read} newest backups"
-        if read == 1:
-            backups = "only backup" if is_all else "newest backup"
+    """Yield the findings for a location that has no good backup, starting with the main cause."""
+    checked = len(ledger.faulty)
+    checked_all = not ledger.beyond_limit
+    if checked and all(file.fault == "NO KEY" for file in ledger.faulty):
+        backups = f"{checked} backups" if checked_all else f"{checked} newest backups"
+        if checked == 1:
+            backups = "only backup" if checked_all else "newest backup"
         summary = f"none of the available keys can decrypt the {backups}"
         yield Finding("watch.bad_files", Severity.UNKNOWN, summary, _STEPS["NO KEY"], evidence=_evidence(ledger.faulty))
         return
-    if resting and not read:
+    if resting and not checked:
         summary = (
             f"no backups found yet: skipped {count(resting, 'file')} modified within the last minute (possibly "
             "incomplete)"
@@ -280,7 +286,7 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
             "watch.none", Severity.UNKNOWN, summary, hint("Check again in a minute:", ShellCommand("etcd-dr watch"))
         )
         return
-    if read and all(file.is_unread for file in ledger.faulty):
+    if checked and all(file.is_unread for file in ledger.faulty):
         newest = ledger.faulty[0]
         summary = f"none of the backups could be read: {_reason_of(newest)}"
         yield Finding(
@@ -291,53 +297,56 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
             evidence=_evidence(ledger.faulty),
         )
         return
-    step = "Check that the location is correct. For the default location of each backup tool, see `etcd-dr docs external-backups`."
-    if not is_all:
-        step = hint(
+    next_step = (
+        "Check that the location is correct. For the default location of each backup tool, see "
+        "`etcd-dr docs external-backups`."
+    )
+    if not checked_all:
+        next_step = hint(
             "Check older files as well:",
             ShellCommand(f"etcd-dr watch --newest {min(10 * limit, limit + ledger.beyond_limit)}"),
         )
     summary = "no etcd backups were found in this location"
-    if read:
-        files = f"{read} files" if is_all else f"{read} newest files"
-        if read == 1:
-            files = "only file" if is_all else "newest file"
+    if checked:
+        files = f"{checked} files" if checked_all else f"{checked} newest files"
+        if checked == 1:
+            files = "only file" if checked_all else "newest file"
         summary = f"no good backup was found after checking the {files}"
-    yield Finding("watch.none", Severity.CRITICAL, summary, step)
+    yield Finding("watch.none", Severity.CRITICAL, summary, next_step)
     yield from judge_files(ledger, good_at=None, are_files_listed=True)
 
 
 def _judge_age(
     good: Snapshot, *, now: datetime, interval: timedelta | None, thresholds: Thresholds
 ) -> Iterator[Finding]:
-    judged = judge_age(
+    evaluation = judge_age(
         good.taken_at, now=now, interval=interval, thresholds=thresholds, is_external=True, noun="good backup"
     )
-    if judged.is_well:
+    if evaluation.is_well:
         return
-    step = "Check the log of the backup job."
-    written = good.restorable_since
-    if written - good.taken_at > timedelta(days=1):
-        step = (
-            f"The file was written {hours(now - written)} ago. It may be a copy of an older backup, or the backup "
-            f"host's clock may be wrong. {step}"
+    next_step = "Check the log of the backup job."
+    written_at = good.restorable_since
+    if written_at - good.taken_at > timedelta(days=1):
+        next_step = (
+            f"The file was written {hours(now - written_at)} ago. It may be a copy of an older backup, or the backup "
+            f"host's clock may be wrong. {next_step}"
         )
-    if interval is None and judged.age is not None:
-        step += " If the job runs less often than daily, set `schedule` for the cluster in the configuration file."
-    yield Finding("snapshot.stale", judged.severity, judged.summary, step)
+    if interval is None and evaluation.age is not None:
+        next_step += " If the job runs less often than daily, set `schedule` for the cluster in the configuration file."
+    yield Finding("snapshot.stale", evaluation.severity, evaluation.summary, next_step)
 
 
 def _summary(good: Snapshot, catalogue: Catalogue, ledger: WatchLedger, *, now: datetime) -> str:
-    old = hours(now - good.taken_at)
+    age = hours(now - good.taken_at)
     newer = ledger.since(good.taken_at)
     if newer:
         files = "a newer file" if len(newer) == 1 else f"{len(newer)} newer files"
-        fate = (
+        problem = (
             "could not be read"
             if all(file.is_unread for file in newer)
             else f"{for_count(len(newer), 'is', 'are')} unusable"
         )
-        return f"the newest good backup is {old} old, and {files} {fate}"
-    read = len(catalogue.snapshots) + sum(not file.is_unread for file in ledger.faulty)
-    whole = sum(each.is_proven for each in catalogue.snapshots)
-    return f"the newest good backup is {old} old ({whole} of {count(read, 'checked backup')} intact)"
+        return f"the newest good backup is {age} old, and {files} {problem}"
+    checked = len(catalogue.snapshots) + sum(not file.is_unread for file in ledger.faulty)
+    intact = sum(snapshot.is_proven for snapshot in catalogue.snapshots)
+    return f"the newest good backup is {age} old ({intact} of {count(checked, 'checked backup')} intact)"

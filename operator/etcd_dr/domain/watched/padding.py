@@ -24,7 +24,7 @@ _KNOWN_EXTENSIONS = re.compile(r"(?:\.(?:db|snap|t?gz|zst|xz|bz2|tar|zip|age))+$
 
 @dataclass(frozen=True, slots=True)
 class PaddingWarning:
-    """`next_step` is an instruction that ends with `command`, the shell command that writes a clean copy."""
+    """A warning about extra bytes around a snapshot. `command` writes a clean copy and is included in `next_step`."""
 
     code: str
     summary: str
@@ -64,7 +64,7 @@ def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | N
 
 
 def _shell_filters(layer: StageFacts) -> list[str]:
-    """Return the pipeline commands that remove one layer, or an empty list if there are no simple ones."""
+    """Return the shell pipeline commands that remove one layer, or an empty list if no simple command does."""
     if layer.name in _DECOMPRESSORS:
         return [f"{layer.name} -dc"]
     start = layer.parameters.get("start")
