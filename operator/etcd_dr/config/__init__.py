@@ -1,16 +1,12 @@
-"""The configuration: one model, read from `etcd-dr.yaml`, the environment and flags.
+"""Configuration from `etcd-dr.yaml`, environment variables and command-line flags.
 
-Rules:
-- The file must be enough when the Kubernetes API is gone. It refers to an object in a cluster only where etcd runs in
-  that cluster's pods, and the API does not depend on it.
-- Unknown keys are errors that name the key and its place: a typo that silently disables a backup is how data is lost.
-- Secrets are named by file (or come from the environment of the S3 chain), never written into the file itself.
-- Values are parsed here and trusted inside: durations are `timedelta`, URLs are checked, names are safe as keys.
+- The file must be sufficient while the Kubernetes API is down. It refers to Kubernetes objects only if etcd runs in the
+  pods of a cluster whose API does not depend on that etcd.
+- Unknown keys are errors, because a typo could silently disable a backup.
+- Secrets come from separate files or from the S3 credential chain, never from the configuration file.
+- Values are parsed and validated here, so other packages can rely on them.
 
-What the settings *do* is decided elsewhere; `wiring` turns them into adapters.
-
-A command loads what it uses: a name is imported from its module when it is asked for, and a section of the file is made
-when it is read. A command without a file (`snapshot list --store …`) loads the section of its store alone.
+This module imports no models, so that a command can cheaply check whether there is any configuration to load.
 """
 
 from importlib import import_module
@@ -19,14 +15,14 @@ from typing import TYPE_CHECKING
 PODS_VARIABLES = {"statefulset": "ETCD_DR_STATEFULSET"} | {
     key: f"ETCD_DR_PODS_{key.upper()}" for key in ("container", "kubeconfig", "context", "image", "keeper_image")
 }
-"""The keys of `control_plane.pods`, and the variables that say them without a file."""
+"""Maps each key of `control_plane.pods` to the environment variable that sets it without a configuration file."""
 NO_FIELDS = frozenset(
     (
         *(f"ETCD_DR_{name}" for name in ("CONFIG", "CLUSTER", "STORE", "TOOLS_DIR", "ETCD_DIRS")),
         *PODS_VARIABLES.values(),
     )
 )
-"""Variables that are not fields of the file: beside these alone there is nothing to read."""
+"""The `ETCD_DR_*` variables that are not overrides of configuration keys."""
 
 if TYPE_CHECKING:
     from etcd_dr.config.layers import resolve_all, resolve_encryption, resolve_target

@@ -1,8 +1,7 @@
-"""What is done for one cluster: when snapshots are taken, proven, kept, rehearsed and watched, and what a recovery may cost.
+"""Per-cluster settings, such as schedules, verification, retention, drills and recovery objectives.
 
-When things run is said with five cron fields, or with what people from other schedulers write instead:
-- What means exactly one set of five fields is taken: `@daily`, `daily`, `@every 6h`, `PT6H`, `?` for `*`.
-- What means something else, or nothing, is refused with the line to write.
+Schedules are five-field cron expressions. Other notations are accepted if they have an exact cron equivalent, such as
+`@daily`, `daily`, `@every 6h`, `PT6H`, or `?` for `*`. The rest are rejected with a suggested correction.
 """
 
 from __future__ import annotations
@@ -11,9 +10,10 @@ import re
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise
-from typing import TYPE_CHECKING, Annotated, Literal, Self
+from typing import Annotated, Literal, Self
 from zoneinfo import ZoneInfo
 
+from cronsim import CronSim, CronSimError
 from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
 
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, PodsSection, TalosSection, in_brackets
@@ -33,12 +33,10 @@ from etcd_dr.config.fields import (
     long_duration_text,
     parse_duration,
 )
+from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.domain.snapshots.schedule import CronSchedule
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import ConfigError
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.retention.policy import RetentionPolicy
-    from etcd_dr.domain.snapshots.schedule import CronSchedule
-
 
 CRON_ALIASES = {
     "@hourly": "0 * * * *",
@@ -63,32 +61,35 @@ _SHORTEST_KEPT = timedelta(hours=1)
 
 
 def check_cron(text: str) -> str:
-    """Return the five cron fields that `text` means. Raises ValueError for what never runs or does not parse."""
-    from cronsim import CronSim, CronSimError  # noqa: PLC0415 - only when a schedule is configured
+    """Normalize a schedule to a five-field cron expression.
 
-    said = " ".join(text.split())
-    if zone := _ZONE.fullmatch(said):
+    Raises ValueError if the schedule is invalid or never matches a date.
+    """
+    expression = " ".join(text.split())
+    if zone := _ZONE.fullmatch(expression):
         raise CorrectableValue(f'{text!r} must not include a time zone; use cron: "{zone[2]}" and time_zone: {zone[1]}')
-    if every := _EVERY.fullmatch(said):
+    if every := _EVERY.fullmatch(expression):
         return _fields_for(text, every[1])
-    if clock := _TIME_OF_DAY.fullmatch(said):
+    if clock := _TIME_OF_DAY.fullmatch(expression):
         raise CorrectableValue(
             f'{text!r} is a time of day, not a cron expression; use "{int(clock[2])} {int(clock[1]) % 24} * * *"'
         )
-    fields = CRON_ALIASES.get(f"@{said.lower().removeprefix('@')}", said)
+    fields = CRON_ALIASES.get(f"@{expression.lower().removeprefix('@')}", expression)
     parts = fields.split()
-    if len(parts) == 6 and (reason := _sixth_field(parts)):
-        what, five = reason
-        raise CorrectableValue(f'{text!r} has an unsupported {what} field; use "{" ".join(five).replace("?", "*")}"')
+    if len(parts) == 6 and (extra_field := _sixth_field(parts)):
+        field_name, cron_fields = extra_field
+        raise CorrectableValue(
+            f'{text!r} has an unsupported {field_name} field; use "{" ".join(cron_fields).replace("?", "*")}"'
+        )
     if len(parts) != 5:
-        comma = (
+        comma_hint = (
             "; in a YAML flow mapping, a comma ends the value, so quote the expression"
-            if 1 < len(parts) < 5 and said[-1].isdigit()
+            if 1 < len(parts) < 5 and expression[-1].isdigit()
             else ""
         )
         raise ValueError(
             f"{text!r} must have five fields (minute hour day-of-month month day-of-week) or be an alias such as "
-            f"@daily{comma}"
+            f"@daily{comma_hint}"
         )
     fields = " ".join("*" if part == "?" else part for part in parts)
     try:
@@ -101,30 +102,38 @@ def check_cron(text: str) -> str:
 
 
 def _sixth_field(parts: list[str]) -> tuple[str, list[str]] | None:
-    """Return what the field is that cron does not have, and the other five."""
+    """Return the name of the extra field in a six-field expression and the other five fields, or None if unclear."""
     if _USER.fullmatch(parts[5]):
         return "user", parts[:5]
-    if "?" in (parts[2], parts[4]) or re.fullmatch(r"20\d\d.*", parts[5]):  # `?` stands for one of the two days
+    # `?` is valid only as the day of the month or week, so its position shows that there is no seconds field.
+    if "?" in (parts[2], parts[4]) or re.fullmatch(r"20\d\d.*", parts[5]):
         return "year", parts[:5]
     return ("seconds", parts[1:]) if parts[0] in ("0", "00") else None
 
 
 def _fields_for(text: str, interval: str) -> str:
-    """Return the fields of an interval that divides the hour or the day. Raises ValueError with the next shorter one."""
-    length = parse_duration(interval)
-    if length < _MINUTE:
+    """Convert an interval to a cron expression.
+
+    Raises ValueError with a suggested schedule if the interval does not evenly divide an hour or a day.
+    """
+    duration = parse_duration(interval)
+    if duration < _MINUTE:
         raise ValueError(f'{text!r} is shorter than the minimum interval of one minute; use "* * * * *"')
-    for unit, whole, pattern in ((_MINUTE, 60, "{} * * * *"), (_HOUR, 24, "0 {} * * *")):
-        if length < unit * whole:
-            steps = max(count for count in range(1, whole) if whole % count == 0 and unit * count <= length)
+    for unit, units_per_cycle, pattern in ((_MINUTE, 60, "{} * * * *"), (_HOUR, 24, "0 {} * * *")):
+        if duration < unit * units_per_cycle:
+            steps = max(
+                count
+                for count in range(1, units_per_cycle)
+                if units_per_cycle % count == 0 and unit * count <= duration
+            )
             fields = pattern.format("*" if steps == 1 else f"*/{steps}")
-            if unit * steps != length:
+            if unit * steps != duration:
                 raise CorrectableValue(
                     f"cron cannot express {text!r}, because the interval must be a number of minutes that divides "
                     f'60 or a number of hours that divides 24; use "{fields}"'
                 )
             return fields
-    if length != _DAY:
+    if duration != _DAY:
         raise CorrectableValue(
             f'cron cannot express the interval {text!r}; use "0 0 * * *" for daily or "0 0 * * 0" for weekly runs'
         )
@@ -144,9 +153,7 @@ Cron = Annotated[str, BeforeValidator(_text), AfterValidator(check_cron)]
 
 
 def shortest_gap(fields: str) -> timedelta:
-    """Return the shortest time between two runs of fields that `check_cron` returned."""
-    from cronsim import CronSim  # noqa: PLC0415 - only when a schedule is configured
-
+    """Return the shortest time between consecutive runs of a normalized cron expression."""
     slots = islice(CronSim(fields, datetime(2024, 1, 1, tzinfo=UTC)), _GAP_SAMPLE_SLOTS)
     return min((later - earlier for earlier, later in pairwise(slots)), default=timedelta.max)
 
@@ -195,12 +202,13 @@ class CompanionsSection(Section):
 
     @property
     def is_asked_for(self) -> bool:
-        """Whether anything is kept at all."""
+        """Whether any companion files are configured."""
         return bool(self.files or self.node_files or self.kubeadm)
 
 
 class DrillSection(Section):
-    """Drills restore the newest verified snapshot into a temporary etcd and compare the data (see docs/how-to/run-drills.md)."""
+    """Drills restore the newest verified snapshot into a temporary etcd and compare the data (see
+    docs/how-to/run-drills.md)."""
 
     cron: Cron | None = None
     """Schedule for the operator's drills, in the same format as `schedule.cron`. If unset, drills run only with
@@ -217,10 +225,10 @@ class DrillSection(Section):
 
     @model_validator(mode="before")
     @classmethod
-    def _objective_has_moved(cls, said: object) -> object:
-        if isinstance(said, Mapping) and "objective" in said:
+    def _objective_has_moved(cls, settings: object) -> object:
+        if isinstance(settings, Mapping) and "objective" in settings:
             raise ValueError("drill.objective has been renamed; use clusters[].objectives.rto instead")
-        return said
+        return settings
 
 
 class ObjectivesSection(Section):
@@ -270,7 +278,7 @@ class TripwireSection(Section):
 
     @model_validator(mode="after")
     def _two_counts_within(self) -> Self:
-        """One count alone is compared with nothing, so the wire would never trip."""
+        """Check that the window spans at least two key counts, which are needed to detect a decline."""
         if self.within < 2 * self.interval:
             raise ValueError(
                 f"`within` ({duration_text(self.within)}) must be at least twice `interval` "
@@ -300,9 +308,6 @@ class ScheduleSection(Section):
         return self
 
     def of_cluster(self, name: str) -> CronSchedule:
-        """Return when snapshots of this cluster are due."""
-        from etcd_dr.domain.snapshots.schedule import CronSchedule  # noqa: PLC0415 - a command loads what it uses
-
         return CronSchedule(self.cron, self.time_zone, name, self.jitter)
 
 
@@ -354,18 +359,15 @@ class RetentionSection(Section):
     @field_validator("keep_within")
     @classmethod
     def _none_is_off(cls, within: timedelta | None) -> timedelta | None:
-        """Nothing is what 0 means for the other rules, so it must not remove all but the newest here."""
+        """Treat a zero duration as unset, as the other rules do, so that it does not delete all older snapshots."""
         return within or None
 
     @property
     def policy(self) -> RetentionPolicy:
-        """These rules as they are applied: field by field the same."""
-        from etcd_dr.domain.retention.policy import RetentionPolicy  # noqa: PLC0415 - a command loads what it uses
-
         return RetentionPolicy(**{**dict(self), "time_zone": ZoneInfo(self.time_zone)})
 
     def check_against(self, schedule: ScheduleSection | None) -> None:
-        """Raise ValueError where `keep_within` ends before the snapshot before the newest one."""
+        """Raise ValueError if `keep_within` is shorter than the interval between scheduled snapshots."""
         if self.keep_within is None or schedule is None:
             return
         interval = shortest_gap(schedule.cron)
@@ -393,8 +395,8 @@ class HealthSection(Section):
     @classmethod
     def _in_brackets(cls, urls: dict[str, str]) -> dict[str, str]:
         for url in (*urls, *urls.values()):
-            if right := in_brackets(url):
-                raise ValueError(f"an IPv6 address must be enclosed in brackets: {right}")
+            if corrected := in_brackets(url):
+                raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
         return urls
 
     @field_validator("thresholds")
@@ -402,8 +404,6 @@ class HealthSection(Section):
     def _known(cls, values: dict[str, float]) -> dict[str, float]:
         if not values:
             return values
-        from etcd_dr.domain.thresholds import Thresholds  # noqa: PLC0415 - only where limits are configured
-
         try:
             Thresholds().with_overrides(values)
         except ConfigError as error:
@@ -440,7 +440,8 @@ class WatchSection(Section):
 
 
 class ChangesSection(Section):
-    """Change log for point-in-time recovery. Records every change between snapshots (see docs/how-to/record-changes.md)."""
+    """Change log for point-in-time recovery. Records every change between snapshots (see
+    docs/how-to/record-changes.md)."""
 
     enabled: bool = False
     """Enable continuous recording in the operator."""
@@ -456,8 +457,11 @@ class ChangesSection(Section):
     @field_validator("interval")
     @classmethod
     def _within_what_etcd_keeps(cls, interval: timedelta) -> timedelta:
-        """What a killed operator had not stored must still be in etcd when another one goes on, and a log that stands still for longer than
-        `STILL_RECORDED` (domain/changes/change_log.py) counts as stopped."""
+        """Check that the upload interval is within the supported range.
+
+        After an operator crashes, its successor must be able to read the missing changes before etcd compacts them. In
+        addition, a change log that is not updated within `MAX_ACTIVE_LOG_AGE` is considered stopped.
+        """
         if not _SHORTEST_INTERVAL <= interval <= _LONGEST_INTERVAL:
             raise ValueError(
                 f"the interval must be between {duration_text(_SHORTEST_INTERVAL)} and "
@@ -469,7 +473,7 @@ class ChangesSection(Section):
     @field_validator("keep")
     @classmethod
     def _long_enough(cls, keep: timedelta) -> timedelta:
-        """Retention removes what is older, so a word that was meant as `for ever` must not remove everything."""
+        """Reject a very short retention. A value such as 0s, intended as "forever", would delete all changes."""
         if keep < _SHORTEST_KEPT:
             raise CorrectableValue(
                 f"{long_duration_text(keep)} is shorter than the minimum retention of "
@@ -515,7 +519,7 @@ class ClusterSection(Section):
 
     @property
     def pods(self) -> PodsSection | None:
-        """The StatefulSet that runs it, if one does."""
+        """The StatefulSet settings, or None if the cluster does not run in a StatefulSet."""
         return self.control_plane.in_pods if self.control_plane is not None else None
 
     @model_validator(mode="after")
@@ -547,7 +551,6 @@ class ClusterSection(Section):
         return self
 
     def _can_record(self) -> None:
-        """Raise ValueError where changes cannot be recorded."""
         if self.watch is not None:
             raise ValueError(
                 "the change log cannot be used with external backups because it requires snapshots taken by "

@@ -1,9 +1,10 @@
-"""How a cluster is reached: etcd's own API, Talos' machine API, and the nodes that run etcd."""
+"""Settings for connecting to the etcd API, the Talos machine API and the nodes that run etcd."""
 
 from __future__ import annotations
 
 import re
 from datetime import timedelta
+from ipaddress import IPv6Address
 from typing import Literal, Self
 from urllib.parse import urlsplit
 
@@ -14,7 +15,7 @@ from etcd_dr.domain.nodes.platforms import DrivenPlatform
 
 
 def _words(value: object) -> object:
-    """Return a text with commas or blanks as a list."""
+    """Split a string on whitespace, commas and semicolons. Other values are returned unchanged."""
     if not isinstance(value, str) or not value.strip():
         return value
     return tuple(re.split(r"[\s,;]+", value.strip(" \t\r\n,;")))
@@ -63,14 +64,14 @@ class EtcdSection(Section):
 
     @property
     def trusts_anyone(self) -> bool:
-        """Whether a member that shows a certificate is believed whatever it says."""
-        is_plain = self.endpoints and not any(each.startswith("https:") for each in self.endpoints)
+        """Whether certificate verification is disabled for a connection that may use TLS."""
+        is_plain = self.endpoints and not any(endpoint.startswith("https:") for endpoint in self.endpoints)
         return self.insecure_skip_tls_verify and not is_plain
 
 
 def _check_endpoint(endpoint: str) -> None:
-    if right := in_brackets(endpoint):
-        raise ValueError(f"invalid endpoint {endpoint!r}: an IPv6 address must be enclosed in brackets: {right}")
+    if corrected := in_brackets(endpoint):
+        raise ValueError(f"invalid endpoint {endpoint!r}: an IPv6 address must be enclosed in brackets: {corrected}")
     try:
         parts = urlsplit(endpoint)
         port = parts.port
@@ -83,34 +84,32 @@ def _check_endpoint(endpoint: str) -> None:
 
 
 def _as_meant(endpoint: str) -> str:
-    """Return `https://host:port` for what lacks some of it; etcd's clients are at 2379."""
-    scheme, _, place = endpoint.rpartition("://")
-    host, colon, port = place.partition("/")[0].partition(":")
+    """Suggest a complete URL for an invalid endpoint, using etcd's default client port if necessary."""
+    scheme, _, netloc = endpoint.rpartition("://")
+    host, colon, port = netloc.partition("/")[0].partition(":")
     if not re.fullmatch(r"[\w.-]+", host, re.ASCII) or (colon and not port.isdecimal()):
         return "https://host:port"
     return f"{'http' if scheme == 'http' else 'https'}://{host}:{port or 2379}"
 
 
 def in_brackets(url: str) -> str:
-    """Return the URL with brackets around its IPv6 address where they are missing; empty where nothing is.
+    """Return the URL with brackets around its IPv6 address, or an empty string if no brackets are missing.
 
-    The last group is taken for the port where what is left is an address: `fd00::5:2379` can be read in two ways, so the
-    user decides.
+    The last group is treated as the port if the rest is a valid address. Use the result only as a suggestion, because
+    an address such as `fd00::5:2379` is ambiguous.
     """
-    from ipaddress import IPv6Address  # noqa: PLC0415 - only for the few who need it
-
     scheme, separator, rest = url.partition("://")
-    place, slash, path = rest.partition("/")
-    if not separator or place.count(":") < 2 or "[" in place or "@" in place:
+    netloc, slash, path = rest.partition("/")
+    if not separator or netloc.count(":") < 2 or "[" in netloc or "@" in netloc:
         return ""
-    host, _, port = place.rpartition(":")
-    for address, ending in ((host, f":{port}" if port.isdecimal() else ""), (place, ":PORT")):
+    host, _, port = netloc.rpartition(":")
+    for address, port_suffix in ((host, f":{port}" if port.isdecimal() else ""), (netloc, ":PORT")):
         try:
             IPv6Address(address)
         except ValueError:
             continue
-        if ending:
-            return f"{scheme}://[{address}]{ending}{slash}{path}"
+        if port_suffix:
+            return f"{scheme}://[{address}]{port_suffix}{slash}{path}"
     return ""
 
 
@@ -153,11 +152,11 @@ class NodeSection(Section):
     @field_validator("address")
     @classmethod
     def _plain(cls, text: str | None) -> str | None:
-        """ssh takes an IPv6 address without brackets, and a port as an option of its own."""
-        if text is not None and (found := re.fullmatch(r"([^:]+|\[.+\]):(\d+)", text)):
+        """Reject a port and strip IPv6 brackets, because ssh expects a bare address."""
+        if text is not None and (match := re.fullmatch(r"([^:]+|\[.+\]):(\d+)", text)):
             raise CorrectableValue(
-                f"the address must not include a port; use address: {found[1].strip('[]')}, and set ssh: "
-                f"{{port: {found[2]}}} in control_plane"
+                f"the address must not include a port; use address: {match[1].strip('[]')}, and set ssh: "
+                f"{{port: {match[2]}}} in control_plane"
             )
         text = text.removeprefix("[").removesuffix("]") if text is not None else None
         if text is not None and (not text or text.startswith("-") or any(c.isspace() for c in text)):
@@ -229,7 +228,8 @@ class LocalSection(Section):
     """Settings for etcd as local processes, for testing."""
 
     root: FilePath
-    """Directory with a subdirectory for each node that contains a `node.json` (see docs/how-to/set-up-node-access.md)."""
+    """Directory with a subdirectory for each node that contains a `node.json` (see
+    docs/how-to/set-up-node-access.md)."""
 
 
 class PodsSection(Section):
@@ -263,7 +263,7 @@ class PodsSection(Section):
 
 
 class EtcdInPods(EtcdSection):
-    """What was said of the members of a StatefulSet. The rest is the set's to say, when they are asked."""
+    """Connection settings for etcd in a StatefulSet. Omitted settings are read from the StatefulSet on first use."""
 
     pods: PodsSection = Field(exclude=True)
 
@@ -306,5 +306,5 @@ class ControlPlaneSection(Section):
 
     @property
     def in_pods(self) -> PodsSection | None:
-        """The StatefulSet, where that is the platform."""
+        """The StatefulSet settings, or None if the platform is not `pods`."""
         return self.pods if self.platform == "pods" else None

@@ -1,13 +1,11 @@
-"""What sections of the configuration share: their shape, and fields whose text is checked where it is read.
+"""Base classes and field types for configuration sections.
 
-- A section is frozen, and a key that it does not know is an error.
-- Durations have units (`30s`, `5m`, `1h30m`, `7d`, `90 min`, `PT6H`); a bare number is refused, because its unit is a guess, and so
-  is what may be months.
-- Numbers are numbers: `yes` is not 1.
-- A section whose keys are all comments is empty.
-- One text or mapping where a list belongs is a list of one.
-- A relative path belongs to the file that names it; where nothing is there, to the working directory.
-- Mistakes are told by their place and without the value, which may be a secret.
+- YAML booleans such as `yes` are not accepted as numbers.
+- A section whose keys are all commented out is treated as empty.
+- A single string or mapping is accepted in place of a list.
+- A relative path is resolved against the configuration file's directory, unless it exists only in the working
+  directory.
+- Error messages identify the key but omit the value, which may be a secret.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ DIRECTORY = "directory"
 Count = Annotated[int, Field(ge=0)]
 _SIZE = re.compile(r"(\d+(?:\.\d+)?) ?([KMG])i?B?", re.IGNORECASE | re.ASCII)
 _BETWEEN = re.compile(r"[,;\n]|:(?=/(?!/))")
-"""What divides a list in a variable: `/opt/a,/opt/b`, and as in PATH."""
+"""Matches list separators in an environment variable, as in `/opt/a,/opt/b` or `/opt/a:/opt/b`."""
 _UNITS = {
     timedelta(milliseconds=1): "ms",
     timedelta(seconds=1): "s sec",
@@ -53,7 +51,7 @@ _UNITS = {
 }
 _LENGTHS = {word: length for length, words in _UNITS.items() for word in words.split()}
 _IN_FULL = {"second": "s", "minute": "m", "hr": "h"} | {word: word[0] for word in ("sec", "min", "hour", "day", "week")}
-"""Words that are answered with the unit to write, also with an s at their end."""
+"""Maps spelled-out time units to the abbreviations that error messages suggest."""
 _MONTH = timedelta(days=30)
 _YEAR = timedelta(days=365)
 _CALENDAR = {
@@ -63,12 +61,12 @@ _CALENDAR = {
 _PART = re.compile(r"(\d+(?:\.\d+)?)([A-Za-z]+)", re.ASCII)
 _WHOLE = re.compile(r"(?:\d+(?:\.\d+)?[A-Za-z]+)+", re.ASCII)
 _MOST_MONTHS = 120
-"""More are no plausible time to keep backups, so `180m` is three hours to everyone."""
+"""The largest `m` value that could plausibly mean months of retention. Larger values are accepted as minutes."""
 _ISO = re.compile(
     r"P(?=.)(?:([\d.]+)W)?(?:([\d.]+)D)?(?:T(?=.)(?:([\d.]+)H)?(?:([\d.]+)M)?(?:([\d.]+)S)?)?", re.ASCII | re.IGNORECASE
 )
 STRAY = " \t\r\n\v\f\u00a0\u200b\ufeff\"'`\u2018\u2019\u201c\u201d\u201e"
-"""What is left at the ends of a word by Windows, by quotes that no shell took away, and by copying from a page."""
+"""Whitespace and quotes that Windows line endings, environment files or copy and paste leave around a value."""
 
 
 class CorrectableValue(ValueError):
@@ -85,30 +83,33 @@ def _cluster_name(text: str) -> str:
 
 
 def check_time_zone(text: str) -> str:
-    """Return the name of a time zone. Raises ValueError, with the name that was likely meant."""
+    """Validate and return a time zone name, or raise ValueError with a suggestion."""
     text = text.strip()
     try:
         ZoneInfo(text)
-    except (ZoneInfoNotFoundError, ValueError, OSError) as error:  # `Europe` is a directory of zones
-        word = text.casefold().replace(" ", "_")
-        known = [
-            zone for zone in available_timezones() if word in (zone.casefold(), zone.casefold().rpartition("/")[2])
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:  # A region such as `Europe` is a directory.
+        normalized = text.casefold().replace(" ", "_")
+        matches = [
+            zone
+            for zone in available_timezones()
+            if normalized in (zone.casefold(), zone.casefold().rpartition("/")[2])
         ]
-        known = [zone for zone in known if not zone.startswith("Etc/")]  # Etc/GMT+1 is an hour behind UTC
-        meant = f"; use {min(known, key=len)}" if known else "; use a name such as UTC or Europe/Berlin"
-        error_type = CorrectableValue if known else ValueError
-        raise error_type(f"unknown time zone {text!r}{meant}") from error
+        # The Etc zones have inverted signs (Etc/GMT+1 is UTC-1), so they would be misleading suggestions.
+        matches = [zone for zone in matches if not zone.startswith("Etc/")]
+        suggestion = f"; use {min(matches, key=len)}" if matches else "; use a name such as UTC or Europe/Berlin"
+        error_type = CorrectableValue if matches else ValueError
+        raise error_type(f"unknown time zone {text!r}{suggestion}") from error
     return text
 
 
 class FromEnvironment(str):
-    """A text that the environment gives: a relative path in it belongs to the working directory alone."""
+    """A string from an environment variable. As a relative path, it always refers to the working directory."""
 
     __slots__ = ()
 
 
 def _file(value: object, info: ValidationInfo) -> object:
-    """`info.context`, where there is one, has the directory of the file that is read."""
+    """Parse a path, using the configuration file's directory from `info.context` to resolve relative paths."""
     if not isinstance(value, str):
         return value
     is_from_file = not isinstance(value, FromEnvironment)
@@ -124,8 +125,8 @@ def _file(value: object, info: ValidationInfo) -> object:
     directory = (info.context or {}).get(DIRECTORY)
     if directory is None or path.is_absolute() or not is_from_file:
         return path
-    beside = directory / path
-    return path if path.exists() and not beside.exists() else beside
+    config_relative_path = directory / path
+    return path if path.exists() and not config_relative_path.exists() else config_relative_path
 
 
 def _prefix(text: str) -> str:
@@ -137,18 +138,24 @@ def _prefix(text: str) -> str:
 
 def _number(value: object) -> object:
     if isinstance(value, bool):
-        raise ValueError("must be a number; YAML reads yes, no, on and off as booleans")  # noqa: TRY004 - for pydantic
+        # pydantic does not convert a TypeError to a validation error.
+        raise ValueError("must be a number; YAML reads yes, no, on and off as booleans")  # noqa: TRY004
     return value
 
 
 def _text(value: object) -> object:
     if isinstance(value, bool | int | float):
-        raise ValueError("must be a string; quote the value, because YAML reads it as a number or a boolean")  # noqa: TRY004 - for pydantic
+        raise ValueError(  # noqa: TRY004 - pydantic does not convert a TypeError to a validation error.
+            "must be a string; quote the value, because YAML reads it as a number or a boolean"
+        )
     return value
 
 
 def _listen_address(value: object) -> object:
-    """Return `host:port`. What other programs write for all addresses (`:9379`, `*:9379`) is `[::]`, which is both families."""
+    """Normalize a listen address to `host:port`.
+
+    The wildcard forms `:9379` and `*:9379` become `[::]:9379`, which listens on both IPv4 and IPv6.
+    """
     host, colon, port = str(value).strip().rpartition(":")
     is_port = port.isdecimal() and len(port) <= 5 and int(port) <= 65535
     if not colon or "/" in host or host == ":" or not is_port:  # `::1` is an address without a port
@@ -161,11 +168,10 @@ def _listen_address(value: object) -> object:
 
 
 ListenAddress = Annotated[str, BeforeValidator(_listen_address)]
-"""Where this process listens."""
 Text = Annotated[str, BeforeValidator(_text)]
-"""A text in a mapping; sections see to their own fields."""
+"""A string inside a mapping or list. `Section` applies the same check to its direct fields."""
 Number = Annotated[float, BeforeValidator(_number)]
-"""A number in a mapping or a list; sections see to their own fields."""
+"""A number inside a mapping or list. `Section` applies the same check to its direct fields."""
 ClusterName = Annotated[str, AfterValidator(_cluster_name)]
 TimeZoneName = Annotated[str, AfterValidator(check_time_zone)]
 Prefix = Annotated[str, AfterValidator(_prefix)]
@@ -173,10 +179,9 @@ FilePath = Annotated[Path, BeforeValidator(_file)]
 
 
 class Section(BaseModel):
-    """A mapping in the file: frozen, and a key that it does not know is an error.
+    """Base class for configuration sections, which are immutable and reject unknown keys.
 
-    A section that is the default of a field is made by `model_construct`: to check it would build its schema when its
-    module is loaded, for commands that never ask for it.
+    Create default instances with `model_construct`. Validating a default would build its schema at import time.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
@@ -184,12 +189,15 @@ class Section(BaseModel):
     @field_validator("*", mode="before")
     @classmethod
     def _as_meant(cls, value: object, info: ValidationInfo) -> object:
-        """A section's own validators come before this one, so that it may split a text first."""
+        """Expand shorthand forms, and reject values that YAML parsed as the wrong type.
+
+        The validators of a subclass run first, so they can split a string into a list.
+        """
         kinds = kinds_of(cast("Hashable", cls.model_fields[info.field_name or ""].annotation))
         if value is None:
             return {} if NoneType not in kinds and any(map(_is_section, kinds)) else None
         if isinstance(value, list) and len(value) == 1 and not kinds & {tuple, dict}:
-            value = value[0]  # one entry of a list where one is meant
+            value = value[0]  # Accept a one-element list in place of a single value.
         if isinstance(value, bool | int | float):
             if kinds <= {str, NoneType} and info.field_name not in ("cron", "listen"):
                 return _text(value)
@@ -209,19 +217,20 @@ def _is_section(kind: object) -> bool:
 
 
 def _named(value: Mapping[object, object], annotation: object) -> object:
-    """Return the entries of a list that is written as a mapping from their names: `clusters: {prod: {…}}`.
+    """Convert a mapping keyed by name, such as `clusters: {prod: {...}}`, to a tuple of named entries.
 
-    `stores: {s3: {…}}` is one entry that lacks its name; `clusters: {etcd: {store: …}}` has one that is called so.
+    If a key is also a field name, the nested keys resolve the ambiguity. `stores: {s3: {bucket: ...}}` is one unnamed
+    store, while `clusters: {etcd: {store: ...}}` is a cluster named etcd.
     """
     section = next(filter(_is_section, get_args(annotation)), None)
     keys = set(cast("type[Section]", section).model_fields) if section is not None else set()
     if "name" not in keys:
         return value
-    if keys & value.keys() and not all(isinstance(each, Mapping) and each.keys() <= keys for each in value.values()):
+    if keys & value.keys() and not all(isinstance(entry, Mapping) and entry.keys() <= keys for entry in value.values()):
         return (value,)
-    if not all(isinstance(each, Mapping) for each in value.values()):
+    if not all(isinstance(entry, Mapping) for entry in value.values()):
         return value
-    return tuple({"name": name, **cast("Mapping[str, object]", each)} for name, each in value.items())
+    return tuple({"name": name, **cast("Mapping[str, object]", entry)} for name, entry in value.items())
 
 
 def _listed(value: str | Mapping[object, object]) -> tuple[object, ...]:
@@ -232,7 +241,7 @@ def _listed(value: str | Mapping[object, object]) -> tuple[object, ...]:
 
 @cache
 def kinds_of(annotation: Hashable) -> frozenset[object]:
-    """Return the types that a field takes, those of a union one by one."""
+    """Return the types that an annotation accepts, with unions flattened and type arguments removed."""
     origin = get_origin(annotation)
     if origin is Annotated:
         return kinds_of(get_args(annotation)[0])
@@ -242,7 +251,10 @@ def kinds_of(annotation: Hashable) -> frozenset[object]:
 
 
 def parse_duration(text: str) -> timedelta:
-    """Return the duration that `text` spells. Raises ValueError; a bare number is refused, because its unit is a guess."""
+    """Parse a duration such as `30s`, `1h30m`, `90 min` or `PT6H`.
+
+    Raises ValueError if the text is invalid, has no unit, or uses months or years.
+    """
     parts = _parts(text)
     try:
         if any(unit in _CALENDAR for _, unit in parts):
@@ -257,9 +269,9 @@ def parse_duration(text: str) -> timedelta:
 
 
 def parse_long_duration(text: str) -> timedelta:
-    """Return the same for a time of days and more, where `6m` may be meant as restic reads it: six months.
+    """Parse a retention period, rejecting values such as `6m` that restic users may intend as months.
 
-    Minutes are clear behind hours or days, and before seconds (`1h30m`, `5m30s`), and as `min`.
+    Minutes are unambiguous if they are written as `min`, follow a larger unit (`1h30m`) or precede seconds (`5m30s`).
     """
     duration = parse_duration(text)
     (count, unit), *rest = _parts(text)
@@ -291,14 +303,14 @@ def _parts(text: str) -> list[tuple[str, str]]:
 
 
 def _in_days(parts: list[tuple[str, str]]) -> str:
-    """Return what to write for a duration with months or years; beside years, `m` is a month as well."""
+    """Format a duration that has months or years in days. If it includes years, `m` is interpreted as months."""
     has_years = any(_CALENDAR.get(unit) == _YEAR for _, unit in parts)
     lengths = {**_LENGTHS, **_CALENDAR, **({"m": _MONTH} if has_years else {})}
     return duration_text(sum((float(count) * lengths[unit] for count, unit in parts), timedelta(0)))
 
 
 def duration_text(duration: timedelta) -> str:
-    """Return a duration in the largest units that spell it exactly: `1h30m`."""
+    """Format a duration with millisecond precision in the largest possible units, such as `1h30m`."""
     rest = round(duration.total_seconds() * 1000)
     parts = []
     for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)):
@@ -309,7 +321,7 @@ def duration_text(duration: timedelta) -> str:
 
 
 def long_duration_text(duration: timedelta) -> str:
-    """Return the same as `parse_long_duration` reads it back: `5min`, not `5m`."""
+    """Format a duration so that `parse_long_duration` accepts it, for example `5min` instead of `5m`."""
     text = duration_text(duration)
     return f"{text}in" if text.endswith("m") and text[:-1].isdigit() else text
 
@@ -343,34 +355,40 @@ LongDuration = Annotated[
     BeforeValidator(_coerce_long),
     PlainSerializer(long_duration_text, return_type=str),
 ]
-"""A time of days and more, where `6m` could be six months."""
+"""A duration that is typically days or longer. Values such as `6m` are rejected because they could mean months."""
 
 
 def complaints(error: ValidationError) -> Iterator[str]:
-    """Yield one line for each mistake: where, and what is wrong, without the value (it may be a secret)."""
-    for place, mistake in mistakes(error):
-        yield f"{place}: {mistake}" if place else mistake
+    """Yield the key path and message of each validation error. Values are omitted because they may be secrets."""
+    for key_path, message in mistakes(error):
+        yield f"{key_path}: {message}" if key_path else message
 
 
 class KindSection(Section):
-    """The settings of one kind of store. `url_example` begins with the scheme that its URLs have."""
+    """Base class for the settings of a store type.
+
+    `url_example` must start with the URL scheme of the store type.
+    """
 
     url_example: ClassVar[str]
 
     @classmethod
     def parse_url(cls, text: str) -> dict[str, object]:
-        """Return the fields of a `StoreSection` for a URL of this scheme. Raises ValueError."""
+        """Return the `StoreSection` fields for a URL, or raise ValueError if the URL is invalid."""
         raise NotImplementedError
 
     @classmethod
-    def respelled(cls, scheme: str, rest: str) -> str:  # noqa: ARG003 - for those who know other spellings
-        """Return our URL for a place as other programs write it; empty where that is none of this kind."""
+    def respelled(cls, scheme: str, rest: str) -> str:  # noqa: ARG003 - Used by subclasses.
+        """Convert another tool's URL to the etcd-dr format, or return an empty string if it is not recognized."""
         return ""
 
-    def pasteable(self, url: str, *, is_said: bool) -> str:  # noqa: ARG002 - for those whose URLs have settings
-        """Return the URL of a place in the store with what leads there. `is_said`: no configuration has the rest."""
+    def pasteable(self, url: str, *, is_said: bool) -> str:  # noqa: ARG002 - Used by subclasses.
+        """Add the settings that are needed to reach the store to a URL.
+
+        If `include_all` is true, all other specified settings are added too.
+        """
         return url
 
-    def answering_within(self, limit: timedelta) -> Self:  # noqa: ARG002 - for those that may be slow
-        """Return the settings for a caller that waits no longer than this for a list or a small object."""
+    def answering_within(self, limit: timedelta) -> Self:  # noqa: ARG002 - Used by subclasses.
+        """Return settings whose timeout for listings and small objects is at most `limit`."""
         return self

@@ -37,7 +37,10 @@ _STORE_VARIABLES = {
 
 @dataclass(frozen=True, slots=True)
 class ChartSecrets:
-    """Where the operator's pod gets its credentials. An empty field means that the values specify no such source."""
+    """The sources of the credentials in the operator's pod.
+
+    A field is empty if the Helm values do not specify that source.
+    """
 
     file: str
     store_secret: str = ""
@@ -67,7 +70,10 @@ class ChartSecrets:
 
 
 def find_chart_values(document: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return the chart's values, also from the values of a parent chart, or None for a plain configuration."""
+    """Return the etcd-dr chart's values, or None if the document is a plain configuration file.
+
+    The values can be at the top level or nested in the values of a parent chart.
+    """
     if "clusters" in document or "stores" in document:
         return None
     for values in (document, document.get(_CHART_NAME)):
@@ -117,7 +123,7 @@ def has_aws_credentials(environment: Mapping[str, str]) -> bool:
 
 
 def _sections(entries: object, key: str) -> Iterator[dict[str, Any]]:
-    """Yield one section of each entry. The chart accepts a list of entries or a single entry."""
+    """Yield the mapping under `key` in each entry. The chart accepts a list of entries or a single entry."""
     for entry in entries if isinstance(entries, list) else [entries]:
         if isinstance(entry, dict) and isinstance(entry.get(key), dict):
             yield entry[key]

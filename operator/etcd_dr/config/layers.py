@@ -1,13 +1,18 @@
-"""Who says what: flags, variables, the file and etcdctl's environment, as layers of which one target is made.
+"""Merges flags, environment variables and the configuration file into a `Target`.
 
-- Order, strongest first: flags; `ETCD_DR_STORE` and `ETCD_DR_CLUSTER`; the file with its `ETCD_DR_…` overrides;
-  etcdctl's environment. The last one only fills the place of a file that is not there: a shell with `ETCDCTL_ENDPOINTS`
-  of another cluster must never redirect a cluster that the file describes. Without a file flags lie over it one by one,
-  as with etcdctl.
-- A StatefulSet that is named is a cluster of its own, unless the file has one with this set, or `--cluster` names one
-  without nodes: the file's only cluster may well be the one that the set runs in. etcdctl's environment does not count.
-- Each source is a layer: a mapping with the names of the options, which etcdctl's variables share. So what was said and does
-  not count, and what may belong to two clusters, can be told: it is a note for the user.
+The sources, from highest to lowest precedence, are:
+
+1. Command-line flags.
+2. `ETCD_DR_STORE` and `ETCD_DR_CLUSTER`.
+3. The configuration file with its `ETCD_DR_*` overrides.
+4. etcdctl's environment variables. They apply only if no connection is configured, because a leftover
+   `ETCDCTL_ENDPOINTS` must never redirect a configured cluster. Flags override them individually, as in etcdctl.
+
+A specified StatefulSet is treated as a separate cluster, because the file's only cluster may be the Kubernetes cluster
+that hosts it. The exceptions are a configured cluster that uses the same StatefulSet, and a cluster without nodes that
+`--cluster` selects. etcdctl's variables never apply to a StatefulSet.
+
+The target includes notes for the user about settings that were ignored or that may belong to another cluster.
 """
 
 from __future__ import annotations
@@ -18,26 +23,32 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import fields
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
 from etcd_dr.config import PODS_VARIABLES
-from etcd_dr.config.fields import complaints, parse_duration
-from etcd_dr.config.stores import STRAY, StoreSection, read_store
+from etcd_dr.config.cluster import ClusterSection
+from etcd_dr.config.connections import (
+    ControlPlaneSection,
+    EtcdInPods,
+    EtcdSection,
+    NodeSection,
+    PodsSection,
+    SshSection,
+    TalosSection,
+)
+from etcd_dr.config.fields import STRAY, complaints, parse_duration
+from etcd_dr.config.helm_values import has_aws_credentials
+from etcd_dr.config.model import Config, EncryptionSection, TrustSection
+from etcd_dr.config.stores import StoreSection, read_store
 from etcd_dr.config.target import Discovery, Target
 from etcd_dr.domain.layout import is_cluster_name
+from etcd_dr.domain.nodes.discovery import node_name
+from etcd_dr.domain.signatures import Signer
 from etcd_dr.domain.text import for_count
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from etcd_dr.hints import ShellCommand, hint
-
-if TYPE_CHECKING:
-    from etcd_dr.config.cluster import (
-        ClusterSection,
-    )
-    from etcd_dr.config.connections import EtcdSection, NodeSection
-    from etcd_dr.config.model import Config, EncryptionSection
-
 
 STORE_VARIABLE = "ETCD_DR_STORE"
 CLUSTER_VARIABLE = "ETCD_DR_CLUSTER"
@@ -47,9 +58,9 @@ _TRUTH = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": F
 
 _Section = TypeVar("_Section", bound=BaseModel)
 Said = Mapping[str, Any]
-"""What the command line says, by the names of its options; what it does not say is not there."""
+"""The command-line options that the user specified, keyed by option name."""
 Layer = Mapping[str, Any]
-"""What one source says of the members, by the names that options and etcdctl's variables have in common."""
+"""The connection settings from one source, keyed by the names that flags and etcdctl's variables share."""
 ETCDCTL_FIELDS = ("endpoints", "cacert", "cert", "key", "insecure_skip_tls_verify", "dial_timeout", "command_timeout")
 DISCOVERY_FIELDS = ("discovery_srv", "discovery_srv_name", "insecure_discovery")
 _SECTION_KEYS = ("cacert", "cert", "key", "insecure_skip_tls_verify", "dial_timeout", "username", "password_file")
@@ -57,90 +68,110 @@ _UNKNOWN = re.compile(
     "ETCDCTL_(?!(ENDPOINTS|CACERT|CERT|KEY|USER|PASSWORD|INSECURE_SKIP_TLS_VERIFY|DISCOVERY_SRV|DISCOVERY_SRV_NAME|"
     "INSECURE_DISCOVERY|API|DEBUG|HEX|WRITE_OUT|.*_TIMEOUT|KEEPALIVE_.*)$).+"
 )
-"""Variables that may say which cluster answers, and are not read here."""
+"""Matches unsupported etcdctl variables that could affect which cluster is contacted."""
 _TALOS = {"talosconfig": "config_file", "context": "context", "nodes": "nodes"}
-"""The options about Talos, and the keys of its section."""
+"""Maps each Talos command-line option to its key in `TalosSection`."""
 _PODS = {"statefulset": "statefulset", "pods_kubeconfig": "kubeconfig", "pods_context": "context"}
 
 
-def resolve_target(config: Config | None, said: Said, environment: Mapping[str, str]) -> Target:
-    """Return what a command works on. `config` None: there is no file.
+def resolve_target(config: Config | None, options: Said, environment: Mapping[str, str]) -> Target:
+    """Return the settings of the cluster that a command operates on.
 
-    Raises UsageError for flags that do not fit, ConfigError for the rest.
+    `config` is None if there is no configuration file. Raises UsageError for invalid flags, and ConfigError for other
+    invalid settings.
     """
-    flags = _flags(said)
-    name = said.get("cluster") or environment.get(CLUSTER_VARIABLE, "").strip(STRAY) or None
+    flags = _flags(options)
+    name = options.get("cluster") or environment.get(CLUSTER_VARIABLE, "").strip(STRAY) or None
     if name is not None and not is_cluster_name(name):
         raise UsageError(
             "a cluster name must consist of 1 to 63 lowercase letters, digits, '.', '_' or '-', and must start and "
             "end with a letter or digit",
-            subject="--cluster" if said.get("cluster") else CLUSTER_VARIABLE,
+            subject="--cluster" if options.get("cluster") else CLUSTER_VARIABLE,
         )
+
+    talos = {key: options[option] for option, key in _TALOS.items() if option in options}
+    pods = {} if talos else _read_pods_variables(environment)
+    pods |= {key: options[option] for option, key in _PODS.items() if option in options}
+
     target = Target(name=name)
-    talos = {key: said[option] for option, key in _TALOS.items() if option in said}
-    pods = {
-        key: text for key, variable in PODS_VARIABLES.items() if (text := environment.get(variable, "").strip(STRAY))
-    }
-    pods = ({} if talos else pods) | {key: said[option] for option, key in _PODS.items() if option in said}
     if config is not None:
-        is_whole = bool("store" in said or "endpoints" in flags or flags.get("discovery_srv") or talos)
+        is_self_contained = bool("store" in options or "endpoints" in flags or flags.get("discovery_srv") or talos)
         if "statefulset" in pods:
             target = _from_file_by_set(config, name, pods["statefulset"])
         else:
-            target = _from_file(config, name, may_be_unknown=is_whole)
+            target = _from_file(config, name, may_be_unknown=is_self_contained)
     if pods:
-        target = _with_pods(target, pods, said)
+        target = _with_pods(target, pods, options)
+
     if target.etcd is None and target.talos is None and not talos:
         target = _from_etcdctl(target, flags, environment)
     else:
-        is_said = bool(talos or flags.get("endpoints") or "statefulset" in pods)
-        target = _beside_etcdctl(target, flags, environment, by_command_line=is_said)
+        by_command_line = bool(talos or flags.get("endpoints") or "statefulset" in pods)
+        target = _beside_etcdctl(target, flags, environment, by_command_line=by_command_line)
+
     talosconfig = environment.get(TALOS_VARIABLE, "").strip(STRAY)
     if not (target.etcd or target.discovery or target.talos or talos) and talosconfig:
-        # talosctl's variable fills the place of a file that is not there, as etcdctl's do.
+        # Like etcdctl's variables, TALOSCONFIG applies only if no connection is configured.
         talos = {"config_file": talosconfig}
     if talos or target.talos is not None:
         target = _with_talos(target, talos, flags)
     target = target.replace(etcd_notes=(*target.etcd_notes, *_trust_notes(target, flags)))
-    target = _with_store(target, config, said, environment)
+
+    target = _with_store(target, config, options, environment)
     if target.store is not None and target.store.note:
         target = target.replace(notes=(*target.notes, target.store.note))
     if target.chart_secrets is not None:
         target = _with_credentials_check(target, config, environment)
-    return _with_keys(_with_ssh(target, said), said)
+    return _with_keys(_with_ssh(target, options), options)
 
 
 def resolve_all(config: Config) -> tuple[Target, ...]:
-    """Return every cluster of the file, for the operator."""
+    """Return a target for each configured cluster."""
     return tuple(_of_cluster(config, cluster) for cluster in config.clusters)
 
 
+def _read_pods_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    values = {key: environment.get(variable, "").strip(STRAY) for key, variable in PODS_VARIABLES.items()}
+    return {key: value for key, value in values.items() if value}
+
+
 def _from_file(config: Config, name: str | None, *, may_be_unknown: bool) -> Target:
-    """Return the file's cluster of this name, or its only one; where it has none, its general settings alone."""
-    known = [cluster.name for cluster in config.clusters]
-    if name is None and len(known) > 1:
+    """Return the target for the named cluster, or for the only cluster if `name` is None.
+
+    If no cluster matches, the target has only the global settings. This is allowed if `may_be_unknown` is true or the
+    file has no clusters. Otherwise, UsageError is raised.
+    """
+    names = [cluster.name for cluster in config.clusters]
+    if name is None and len(names) > 1:
         raise UsageError(
-            f"the configuration has {len(known)} clusters: {', '.join(known)}",
-            next_step=f"Select a cluster, for example with --cluster {known[0]}.",
+            f"the configuration has {len(names)} clusters: {', '.join(names)}",
+            next_step=f"Select a cluster, for example with --cluster {names[0]}.",
         )
     for cluster in config.clusters:
         if name in (None, cluster.name):
             return _of_cluster(config, cluster)
-    if known and not may_be_unknown:
+    if names and not may_be_unknown:
         raise UsageError(
-            f"no such cluster in the configuration (configured clusters: {', '.join(known)})",
+            f"no such cluster in the configuration (configured clusters: {', '.join(names)})",
             subject=f"cluster {name}",
-            next_step=f"Select a configured cluster, for example with --cluster {known[0]}, or specify another file "
+            next_step=f"Select a configured cluster, for example with --cluster {names[0]}, or specify another file "
             "with --config.",
         )
     return _settings(config, name=name, store=config.stores[0] if len(config.stores) == 1 else None)
 
 
 def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Target:
-    """Return the file's cluster of this name, else the one with this StatefulSet, else its general settings alone."""
-    same = [each.name for each in config.clusters if each.pods is not None and each.pods.statefulset == statefulset]
-    if name is not None or same:
-        return _from_file(config, name or same[0], may_be_unknown=True)
+    """Return the target for the named cluster, or else for the cluster that uses the StatefulSet.
+
+    If no cluster matches, the target has only the global settings.
+    """
+    matching_names = [
+        cluster.name
+        for cluster in config.clusters
+        if cluster.pods is not None and cluster.pods.statefulset == statefulset
+    ]
+    if name is not None or matching_names:
+        return _from_file(config, name or matching_names[0], may_be_unknown=True)
     names = ", ".join(cluster.name for cluster in config.clusters)
     notes = [
         (
@@ -169,20 +200,24 @@ def _settings(config: Config, *, name: str | None, store: StoreSection | None) -
 
 
 def _shared_with(section: Config | ClusterSection) -> dict[str, Any]:
-    """Return what a target has under the same name: a new section of a cluster needs a field there, and no more."""
-    names = {each.name for each in fields(Target)} - {"name", "store"}
+    """Return the section's values for the `Target` fields that have the same names.
+
+    To pass on a new configuration section, add a field with its name to `Target`.
+    """
+    names = {field.name for field in fields(Target)} - {"name", "store"}
     return {name: getattr(section, name) for name in type(section).model_fields if name in names}
 
 
-def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
-    """Return the target with what flags and variables say of its StatefulSet. Raises UsageError, ConfigError."""
-    from etcd_dr.config.connections import ControlPlaneSection, PodsSection  # noqa: PLC0415 - a command loads what it uses
+def _with_pods(target: Target, pods: Layer, options: Said) -> Target:
+    """Apply the StatefulSet settings from flags and environment variables.
 
-    plane = target.control_plane
-    flags = [f"--{option.replace('_', '-')}" for option in _PODS if option in said]
-    before = plane.in_pods if plane is not None else None
-    keys = {**(before.model_dump(exclude_unset=True) if before is not None else {}), **pods}
-    if "statefulset" not in keys:
+    Raises UsageError or ConfigError if the settings are invalid or conflict with the configured platform.
+    """
+    control_plane = target.control_plane
+    flags = [f"--{option.replace('_', '-')}" for option in _PODS if option in options]
+    configured = control_plane.in_pods if control_plane is not None else None
+    settings = {**(configured.model_dump(exclude_unset=True) if configured is not None else {}), **pods}
+    if "statefulset" not in settings:
         if flags:
             raise UsageError(
                 "this option applies only to etcd that runs in a StatefulSet",
@@ -190,48 +225,52 @@ def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
                 next_step="Add --statefulset NAMESPACE/NAME.",
             )
         return target
-    kind = UsageError if "statefulset" in said else ConfigError
-    blame = kind("", subject="--statefulset" if "statefulset" in said else PODS_VARIABLES["statefulset"])
-    if said.keys() & _TALOS.keys():
+
+    error_type = UsageError if "statefulset" in options else ConfigError
+    error_template = error_type(
+        "", subject="--statefulset" if "statefulset" in options else PODS_VARIABLES["statefulset"]
+    )
+    if options.keys() & _TALOS.keys():
         raise UsageError(
             "--talosconfig, --context and --nodes apply only to Talos, but this etcd cluster runs in a StatefulSet",
             next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
         )
     if target.talos is not None or (
-        plane is not None and (before is None or before.statefulset != keys["statefulset"])
+        control_plane is not None and (configured is None or configured.statefulset != settings["statefulset"])
     ):
-        runs = f"the StatefulSet {before.statefulset}" if before is not None else f"the platform {target.runs_on}"
-        raise kind(
-            f"cannot use the StatefulSet {keys['statefulset']}: cluster {target.name} is already configured with "
-            f"{runs}",
-            subject=blame.subject,
-            next_step=f"Specify either {blame.subject} or the cluster name, not both.",
+        deployment = (
+            f"the StatefulSet {configured.statefulset}" if configured is not None else f"the platform {target.runs_on}"
+        )
+        raise error_type(
+            f"cannot use the StatefulSet {settings['statefulset']}: cluster {target.name} is already configured with "
+            f"{deployment}",
+            subject=error_template.subject,
+            next_step=f"Specify either {error_template.subject} or the cluster name, not both.",
         )
     return _in_pods(
-        target.replace(control_plane=ControlPlaneSection(platform="pods", pods=_section(PodsSection, keys, blame)))
+        target.replace(
+            control_plane=ControlPlaneSection(platform="pods", pods=_section(PodsSection, settings, error_template))
+        )
     )
 
 
 def _in_pods(target: Target) -> Target:
-    """Return the target with an etcd that knows its StatefulSet, where it runs in one."""
+    """Attach the StatefulSet to the etcd connection settings if the cluster runs in a StatefulSet."""
     if target.control_plane is None or (pods := target.control_plane.in_pods) is None:
         return target
-    from etcd_dr.config.connections import EtcdInPods  # noqa: PLC0415 - a command loads what it uses
-
-    said = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
-    return target.replace(etcd=EtcdInPods(**said, pods=pods))
+    settings = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
+    return target.replace(etcd=EtcdInPods(**settings, pods=pods))
 
 
 def _timeout(text: str) -> timedelta:
-    """Return how long one question or connection may take. Raises ValueError."""
-    length = parse_duration(text)
-    if not timedelta(0) < length <= _LONGEST_TIMEOUT:
+    timeout = parse_duration(text)
+    if not timedelta(0) < timeout <= _LONGEST_TIMEOUT:
         raise ValueError(f"invalid timeout {text[:40]!r}; use a value such as 500ms, 5s or 1m30s")
-    return length
+    return timeout
 
 
 def _truth(text: object) -> bool:
-    """Read what Go's strconv.ParseBool does. Raises ValueError."""
+    """Parse a boolean like Go's `strconv.ParseBool`, or raise ValueError."""
     if str(text).lower() not in _TRUTH:
         raise ValueError(f"invalid boolean {str(text)[:40]!r}; use true or false")
     return _TRUTH[str(text).lower()]
@@ -245,14 +284,16 @@ _PARSERS: Mapping[str, Callable[[Any], object]] = {
 }
 
 
-def _flags(said: Said) -> Layer:
-    """Return the layer of the command line. Raises UsageError."""
-    layer = {name: said[name] for name in ("password_file",) if name in said}
+def _flags(options: Said) -> Layer:
+    """Return the etcd connection settings from the command line, or raise UsageError if a flag is invalid."""
+    layer = {}
+    if "password_file" in options:
+        layer["password_file"] = options["password_file"]
     for name in (*DISCOVERY_FIELDS, *ETCDCTL_FIELDS):
-        if name in said:
-            layer[name] = _parsed(name, said[name], UsageError, f"--{name.replace('_', '-')}")
-    if "user" in said:
-        layer["username"], separator, _ = said["user"].partition(":")
+        if name in options:
+            layer[name] = _parsed(name, options[name], UsageError, f"--{name.replace('_', '-')}")
+    if "user" in options:
+        layer["username"], separator, _ = options["user"].partition(":")
         if separator:
             raise UsageError(
                 "a password on the command line is visible to every user of this machine",
@@ -263,13 +304,17 @@ def _flags(said: Said) -> Layer:
 
 
 def _variables(environment: Mapping[str, str]) -> Layer:
-    """Return the layer of etcdctl's variables. Raises ConfigError, also where they contradict one another."""
-    whole = environment.get("ETCDCTL_USER", "").strip("\r\n")
-    if whole[:1] in ("'", '"') and whole[:1] == whole[-1:]:  # of a file of variables that no shell has read
-        whole = whole[1:-1]
-    user, separator, password = whole.partition(":")
-    separate = environment.get("ETCDCTL_PASSWORD")
-    if separate is not None and separator:
+    """Return the connection settings from etcdctl's environment variables.
+
+    Raises ConfigError if the variables are invalid or conflict with each other.
+    """
+    credentials = environment.get("ETCDCTL_USER", "").strip("\r\n")
+    # Quotes remain if the variable comes from an environment file that was not read by a shell.
+    if credentials[:1] in ("'", '"') and credentials[:1] == credentials[-1:]:
+        credentials = credentials[1:-1]
+    user, separator, password = credentials.partition(":")
+    separate_password = environment.get("ETCDCTL_PASSWORD")
+    if separate_password is not None and separator:
         raise ConfigError(
             "a password is set in both ETCDCTL_USER and ETCDCTL_PASSWORD",
             subject="ETCDCTL_PASSWORD",
@@ -277,39 +322,44 @@ def _variables(environment: Mapping[str, str]) -> Layer:
         )
     layer = {name: _variable(name, environment) for name in (*ETCDCTL_FIELDS, *DISCOVERY_FIELDS)}
     layer["username"] = user or None
-    layer["password"] = password if separator else separate and separate.strip("\r\n")
+    if separator:
+        layer["password"] = password
+    elif separate_password is not None:
+        layer["password"] = separate_password.strip("\r\n")
     return {name: value for name, value in layer.items() if value is not None}
 
 
 def _variable(name: str, environment: Mapping[str, str]) -> Any:
-    """Return what etcdctl's variable for an option says; None: nothing. Raises ConfigError."""
+    """Return the parsed value of the etcdctl variable for an option, or None if it is unset or empty."""
     variable = f"ETCDCTL_{name.upper()}"
     text = environment.get(variable, "").strip(STRAY)
     return _parsed(name, text, ConfigError, variable) if text else None
 
 
-def _parsed(name: str, text: Any, blame: type[ConfigError | UsageError], said_by: str) -> Any:
+def _parsed(name: str, text: Any, error_type: type[ConfigError | UsageError], source: str) -> Any:
     try:
         return _PARSERS.get(name, str)(text)
     except ValueError as error:
-        raise blame(str(error), subject=said_by) from error
+        raise error_type(str(error), subject=source) from error
 
 
 def _from_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]) -> Target:
-    """Return the target as flags and etcdctl's variables describe it; a flag replaces its variable, as with etcdctl."""
+    """Configure the connection from flags and etcdctl's variables. Each flag overrides the matching variable."""
     variables = _variables(environment)
-    said = {**variables, **flags}
+    settings = {**variables, **flags}
     user = variables.get("username")
-    if "password_file" in flags or (user and said["username"] != user) or (flags and not said.get("username")):
-        said.pop("password", None)  # it belongs to the user it came with; as etcdctl: no user, no login
-    blame: ConfigError | UsageError = ConfigError("", subject="ETCDCTL_…")
+    if "password_file" in flags or (user and settings["username"] != user) or (flags and not settings.get("username")):
+        # A password is valid only for the user that it was set with. As in etcdctl, there is no login without a user.
+        settings.pop("password", None)
+    error_template: ConfigError | UsageError = ConfigError("", subject="ETCDCTL_…")
     if flags:
-        blame = UsageError("", subject=f"the command line{' with ETCDCTL_…' if variables else ''}")
+        error_template = UsageError("", subject=f"the command line{' with ETCDCTL_…' if variables else ''}")
+
     notes = []
-    taken = [name for name in (*ETCDCTL_FIELDS, "username") if name in variables and name not in flags]
-    if flags.get("endpoints") and variables.get("endpoints", flags["endpoints"]) != flags["endpoints"] and taken:
+    inherited = [name for name in (*ETCDCTL_FIELDS, "username") if name in variables and name not in flags]
+    if flags.get("endpoints") and variables.get("endpoints", flags["endpoints"]) != flags["endpoints"] and inherited:
         notes.append(
-            f"--endpoints overrides ETCDCTL_ENDPOINTS, but these environment variables still apply: {_names(taken)}"
+            f"--endpoints overrides ETCDCTL_ENDPOINTS, but these environment variables still apply: {_names(inherited)}"
         )
     if unknown := [name for name in sorted(environment) if _UNKNOWN.fullmatch(name)]:
         notes.append(
@@ -317,14 +367,20 @@ def _from_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]) 
             f"{for_count(len(unknown), 'an unsupported environment variable', 'unsupported environment variables')}: "
             f"{', '.join(unknown)}"
         )
-    return _with_etcd(target, said, blame).replace(etcd_notes=tuple(notes), discovery=_discovery(said, flags))
+    return _with_etcd(target, settings, error_template).replace(
+        etcd_notes=tuple(notes), discovery=_discovery(settings, flags)
+    )
 
 
 def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str], *, by_command_line: bool) -> Target:
-    """Return the target with the flags over the file, and notes on what does not count or may be another cluster's."""
-    before = target.etcd
+    """Apply the flags to the configured connection, ignoring etcdctl's variables.
+
+    Adds notes about the ignored variables and about settings that may belong to another cluster.
+    """
+    configured = target.etcd
     target = _with_etcd(target, flags, UsageError("", subject="the command line"))
     etcd = target.etcd
+
     notes = []
     user = environment.get("ETCDCTL_USER", "").partition(":")[0]
     ignored = [name for name in ETCDCTL_FIELDS if not _counts_anyway(name, environment, etcd)]
@@ -333,111 +389,118 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
     if not flags.get("discovery_srv") and environment.get("ETCDCTL_DISCOVERY_SRV"):
         ignored.append("discovery_srv")
     if ignored:
-        by = "the command line" if by_command_line else "the configuration"
-        where = "through Talos"
+        source = "the command line" if by_command_line else "the configuration"
+        route = "through Talos"
         if etcd is not None:
-            where = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through the StatefulSet"
-        notes.append(f"connecting to the cluster {where}; ignoring {_names(ignored)} because {by} takes precedence")
-    if before is not None and before.endpoints and etcd is not None and not set(before.endpoints) & set(etcd.endpoints):
-        kept = [name for name in ("cacert", "cert", "key", "username") if getattr(before, name) is not None]
-        if kept := [name for name in kept if name not in flags]:
+            route = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through the StatefulSet"
+        notes.append(f"connecting to the cluster {route}; ignoring {_names(ignored)} because {source} takes precedence")
+    if (
+        configured is not None
+        and configured.endpoints
+        and etcd is not None
+        and not set(configured.endpoints) & set(etcd.endpoints)
+    ):
+        inherited = [name for name in ("cacert", "cert", "key", "username") if getattr(configured, name) is not None]
+        if inherited := [name for name in inherited if name not in flags]:
             notes.append(
                 "--endpoints overrides all configured endpoints, but these settings from the configuration still "
-                f"apply: {', '.join(kept)}"
+                f"apply: {', '.join(inherited)}"
             )
     return target.replace(etcd_notes=tuple(notes), discovery=_discovery(flags, flags))
 
 
 def _counts_anyway(name: str, environment: Mapping[str, str], etcd: EtcdSection | None) -> bool:
-    """Tell whether etcdctl's variable for an option says nothing, or what counts anyway."""
+    """Return whether the etcdctl variable for an option is unset or agrees with the effective settings."""
     try:
-        said = _variable(name, environment)
+        value = _variable(name, environment)
     except ConfigError:
-        return False  # it is not used, so it is no mistake
-    if not said or etcd is None:
-        return not said
+        return False  # The variable is unused, so an invalid value is not an error.
+    if not value or etcd is None:
+        return not value
     if name != "endpoints":
-        return str(said) == str(getattr(etcd, "request_timeout" if name == "command_timeout" else name))
-    places = {part.strip().rpartition("://")[2].rstrip("/") for part in said.split(",") if part.strip()}
-    return places <= {endpoint.rpartition("://")[2].rstrip("/") for endpoint in etcd.endpoints}
+        return str(value) == str(getattr(etcd, "request_timeout" if name == "command_timeout" else name))
+    addresses = {part.strip().rpartition("://")[2].rstrip("/") for part in value.split(",") if part.strip()}
+    return addresses <= {endpoint.rpartition("://")[2].rstrip("/") for endpoint in etcd.endpoints}
 
 
 def _names(names: Iterable[str]) -> str:
-    """Return what etcdctl's variables for these are called, for a person."""
     return ", ".join("ETCDCTL_USER" if name == "username" else f"ETCDCTL_{name.upper()}" for name in names)
 
 
-def _discovery(said: Layer, flags: Layer) -> Discovery | None:
-    """Return where DNS is to be asked for the members; None: it is not, or they are named."""
-    if "endpoints" in flags or not said.get("discovery_srv"):
+def _discovery(layer: Layer, flags: Layer) -> Discovery | None:
+    """Return the DNS discovery settings, or None if no domain is set or --endpoints overrides it."""
+    if "endpoints" in flags or not layer.get("discovery_srv"):
         return None
-    takes_plain = said.get("insecure_discovery") is not False
-    return Discovery(said["discovery_srv"], said.get("discovery_srv_name", ""), takes_plain)
+    allows_insecure = layer.get("insecure_discovery") is not False
+    return Discovery(layer["discovery_srv"], layer.get("discovery_srv_name", ""), allows_insecure)
 
 
-def _with_etcd(target: Target, said: Layer, blame: ConfigError | UsageError) -> Target:
-    """Return the target with a layer over its etcd; endpoints must be known from somewhere for the rest to count."""
-    if not said:
+def _with_etcd(target: Target, layer: Layer, error_template: ConfigError | UsageError) -> Target:
+    """Apply a layer to the etcd connection settings.
+
+    If the target has no connection and the layer has no endpoints, only the health check timeout is updated.
+    """
+    if not layer:
         return target
-    from etcd_dr.config.connections import EtcdSection  # noqa: PLC0415 - a command loads what it uses
-
-    if "command_timeout" in said or "dial_timeout" in said:
-        target = target.replace(health=_patient(target.health, "timeout", said))
-    after = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
-    after |= {name: said[name] for name in _SECTION_KEYS if name in said}
-    if "endpoints" in said:
-        shows_tls = any(after.get(name) for name in ("cacert", "cert", "insecure_skip_tls_verify"))
-        parts = filter(None, (part.strip(STRAY) for part in said["endpoints"].split(",")))
-        named = [text if "://" in text else f"{'https' if shows_tls else 'http'}://{text}" for text in parts]
-        after["endpoints"] = tuple(dict.fromkeys(named))
-    if "endpoints" not in after and target.etcd is None:
+    if "command_timeout" in layer or "dial_timeout" in layer:
+        target = target.replace(health=_patient(target.health, "timeout", layer))
+    settings = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
+    settings |= {name: layer[name] for name in _SECTION_KEYS if name in layer}
+    if "endpoints" in layer:
+        uses_tls = any(settings.get(name) for name in ("cacert", "cert", "insecure_skip_tls_verify"))
+        scheme = "https" if uses_tls else "http"
+        parts = filter(None, (part.strip(STRAY) for part in layer["endpoints"].split(",")))
+        urls = [text if "://" in text else f"{scheme}://{text}" for text in parts]
+        settings["endpoints"] = tuple(dict.fromkeys(urls))
+    if "endpoints" not in settings and target.etcd is None:
         return target
-    if "password" in said and "username" not in after:
-        raise type(blame)("a password is specified without a user name", subject=blame.subject)
+
+    if "password" in layer and "username" not in settings:
+        raise type(error_template)("a password is specified without a user name", subject=error_template.subject)
     next_step = "For the valid combinations of options, see `etcd-dr docs cli`."
-    if "password_file" in after and "username" not in after:
+    if "password_file" in settings and "username" not in settings:
         next_step = (
             "--password-file is for etcd authentication and requires --user NAME. To decrypt snapshots, specify an "
             "age identity with --identity FILE."
         )
-    etcd = _patient(_section(EtcdSection, after, blame, next_step), "request_timeout", said)
-    return _in_pods(target.replace(etcd=etcd, password=said.get("password", target.password)))
+    etcd = _patient(_section(EtcdSection, settings, error_template, next_step), "request_timeout", layer)
+    return _in_pods(target.replace(etcd=etcd, password=layer.get("password", target.password)))
 
 
-def _with_talos(target: Target, said: Mapping[str, object], flags: Layer) -> Target:
-    """Return the target with what was said about Talos, and for how long a question may take. Raises UsageError."""
-    from etcd_dr.config.connections import TalosSection  # noqa: PLC0415 - a command loads what it uses
-
+def _with_talos(target: Target, overrides: Mapping[str, object], flags: Layer) -> Target:
+    """Apply the Talos options and the timeout flags, or raise UsageError if they are invalid."""
     talos = target.talos
-    if talos is None or said:
-        before = talos.model_dump(exclude_unset=True) if talos is not None else {}
-        talos = _section(TalosSection, {**before, **said}, UsageError("", subject="the command line"))
+    if talos is None or overrides:
+        configured = talos.model_dump(exclude_unset=True) if talos is not None else {}
+        talos = _section(TalosSection, {**configured, **overrides}, UsageError("", subject="the command line"))
     return target.replace(talos=_patient(talos, "request_timeout", flags))
 
 
 def _section(
-    kind: type[_Section], keys: Mapping[str, object], blame: ConfigError | UsageError, next_step: str = ""
+    kind: type[_Section], keys: Mapping[str, object], error_template: ConfigError | UsageError, next_step: str = ""
 ) -> _Section:
     try:
         return kind.model_validate(keys)
     except ValidationError as error:
-        told = "; ".join(complaints(error))
-        raise type(blame)(f"invalid settings: {told}", subject=blame.subject, next_step=next_step) from error
+        details = "; ".join(complaints(error))
+        raise type(error_template)(
+            f"invalid settings: {details}", subject=error_template.subject, next_step=next_step
+        ) from error
 
 
-def _patient(section: _Section, key: str, said: Layer) -> _Section:
-    """Return a section whose deadline for small questions, `key`, is what was said.
+def _patient(section: _Section, key: str, layer: Layer) -> _Section:
+    """Return the section with its timeout field `key` updated from the layer.
 
-    A question may have to connect first, so it waits no shorter than that may take.
+    The new timeout is at least the dial timeout, because a request may have to connect first.
     """
-    if "command_timeout" not in said and "dial_timeout" not in said:
+    if "command_timeout" not in layer and "dial_timeout" not in layer:
         return section
-    usual = said.get("command_timeout", getattr(section, key))
-    return section.model_copy(update={key: max(usual, said.get("dial_timeout", timedelta(0)))})
+    timeout = layer.get("command_timeout", getattr(section, key))
+    return section.model_copy(update={key: max(timeout, layer.get("dial_timeout", timedelta(0)))})
 
 
 def _trust_notes(target: Target, flags: Layer) -> Iterator[str]:
-    """Say where nobody checks who answers, and where that was asked for in vain."""
+    """Yield a warning if TLS verification is disabled, or if the flag that disables it has no effect."""
     if target.etcd is not None and target.etcd.trusts_anyone:
         if target.etcd.username is None:
             yield "TLS certificate verification is disabled, so any server can impersonate a member"
@@ -452,34 +515,32 @@ def _trust_notes(target: Target, flags: Layer) -> Iterator[str]:
         )
 
 
-def _with_store(target: Target, config: Config | None, said: Said, environment: Mapping[str, str]) -> Target:
-    """Return the target with the store that a flag or a variable names."""
+def _with_store(target: Target, config: Config | None, options: Said, environment: Mapping[str, str]) -> Target:
+    """Select the store from --store or `ETCD_DR_STORE`, if either is set."""
     variable = environment.get(STORE_VARIABLE, "")
-    text = said.get("store")
-    said_by = "--store"
+    text = options.get("store")
+    source = "--store"
     if text is None:
         if not variable.strip(STRAY):
             return target
         text = variable
-        said_by = STORE_VARIABLE
+        source = STORE_VARIABLE
     try:
-        found = read_store(text, known=config.stores if config is not None else ())
+        resolved = read_store(text, known=config.stores if config is not None else ())
     except ValueError as error:
-        kind = UsageError if said_by == "--store" else ConfigError
-        raise kind(str(error), subject=said_by) from error
-    doubt = StoreMisconfigured(found.doubt, subject=f"{said_by} {text}", next_step=found.next_step)
+        error_type = UsageError if source == "--store" else ConfigError
+        raise error_type(str(error), subject=source) from error
+    ambiguity_error = StoreMisconfigured(resolved.doubt, subject=f"{source} {text}", next_step=resolved.next_step)
     return target.replace(
-        store=found.section,
-        store_doubt=doubt if found.doubt else None,
-        folder_of=found.folder_of,
-        notes=(*target.notes, *([f"{said_by}: {found.note}"] if found.note else [])),
+        store=resolved.section,
+        store_doubt=ambiguity_error if resolved.doubt else None,
+        folder_of=resolved.folder_of,
+        notes=(*target.notes, *([f"{source}: {resolved.note}"] if resolved.note else [])),
     )
 
 
 def _with_credentials_check(target: Target, config: Config | None, environment: Mapping[str, str]) -> Target:
     """Return the target with an error for its store if the credentials exist only in the chart's Secret."""
-    from etcd_dr.config.helm_values import has_aws_credentials  # noqa: PLC0415 - a command loads what it uses
-
     secrets = target.chart_secrets
     store = target.store
     if config is None or secrets is None or not secrets.store_secret or store not in config.stores:
@@ -489,35 +550,34 @@ def _with_credentials_check(target: Target, config: Config | None, environment: 
     return target.replace(store_doubt=secrets.missing_store_credentials())
 
 
-def _with_ssh(target: Target, said: Said) -> Target:
+def _with_ssh(target: Target, options: Said) -> Target:
     """Return the target with the --ssh-* flags, which override the configured nodes. Raises UsageError."""
-    if not said.keys() & {"ssh_node", "ssh_user", "ssh_option"}:
+    if not options.keys() & {"ssh_node", "ssh_user", "ssh_option"}:
         return target
-    from etcd_dr.config.connections import SshSection  # noqa: PLC0415 - a command loads what it uses
-
-    plane = target.control_plane
-    if target.talos is not None or (plane is not None and plane.platform in ("local", "pods")):
+    control_plane = target.control_plane
+    if target.talos is not None or (control_plane is not None and control_plane.platform in ("local", "pods")):
         raise UsageError(
             f"the platform {target.runs_on} does not use ssh",
             next_step="Remove --ssh-node, --ssh-user and --ssh-option.",
         )
-    settings = plane.ssh.model_dump(exclude_unset=True) if plane is not None else {}
-    if "ssh_user" in said:
-        settings["user"] = said["ssh_user"]
+
+    settings = control_plane.ssh.model_dump(exclude_unset=True) if control_plane is not None else {}
+    if "ssh_user" in options:
+        settings["user"] = options["ssh_user"]
     # ssh uses the first value of an option, so the flags come first.
-    settings["options"] = (*said.get("ssh_option", ()), *settings.get("options", ()))
+    settings["options"] = (*options.get("ssh_option", ()), *settings.get("options", ()))
     ssh = _section(SshSection, settings, UsageError("", subject="--ssh-user"))
-    nodes = _parse_ssh_nodes(said.get("ssh_node", ()))
-    if plane is None:
+    nodes = _parse_ssh_nodes(options.get("ssh_node", ()))
+    if control_plane is None:
         return target.replace(ssh=ssh, ssh_nodes=nodes)
-    named = tuple(node if node.name else _named_like(node, plane.nodes) for node in nodes)
-    return target.replace(control_plane=plane.model_copy(update={"ssh": ssh, "nodes": named or plane.nodes}))
+    named = tuple(node if node.name else _named_like(node, control_plane.nodes) for node in nodes)
+    return target.replace(
+        control_plane=control_plane.model_copy(update={"ssh": ssh, "nodes": named or control_plane.nodes})
+    )
 
 
 def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
     """Return the nodes of --ssh-node [NAME=]ADDRESS. A name that is not specified is empty. Raises UsageError."""
-    from etcd_dr.config.connections import NodeSection  # noqa: PLC0415 - a command loads what it uses
-
     nodes: list[NodeSection] = []
     for text in (part.strip(STRAY) for value in values for part in value.split(",") if part.strip(STRAY)):
         name, _, address = text.rpartition("=")
@@ -542,59 +602,54 @@ def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
 
 def _named_like(node: NodeSection, configured: Iterable[NodeSection]) -> NodeSection:
     """Return the configured node with this address or name, or else the node named after its address."""
-    from etcd_dr.domain.nodes.discovery import node_name  # noqa: PLC0415 - a command loads what it uses
-
     default = node.model_copy(update={"name": node_name(node.address or "")})
     return next((other for other in configured if node.address in (other.address, other.name)), default)
 
 
-def _with_keys(target: Target, said: Said) -> Target:
-    """Return the target with the keys that the command line names: what opens and encrypts snapshots, and who signs them."""
-    if said.keys() & {"recipient", "recipients_file", "identity", "no_encryption"}:
-        target = target.replace(encryption=_encryption_with(target.encryption, said))
-    if said.keys() & {"signer", "signing_key"}:
-        from etcd_dr.config.model import TrustSection  # noqa: PLC0415 - a command loads what it uses
-
-        target = target.replace(trust=(target.trust or TrustSection()).model_copy(update=_trust(said)))
+def _with_keys(target: Target, options: Said) -> Target:
+    """Apply the encryption and signing options from the command line."""
+    if options.keys() & {"recipient", "recipients_file", "identity", "no_encryption"}:
+        target = target.replace(encryption=_encryption_with(target.encryption, options))
+    if options.keys() & {"signer", "signing_key"}:
+        target = target.replace(trust=(target.trust or TrustSection()).model_copy(update=_trust(options)))
     return target
 
 
-def resolve_encryption(config: Config | None, said: Said) -> EncryptionSection:
-    """Return the encryption settings alone, for what concerns no cluster, such as a file at hand."""
-    from etcd_dr.config.model import EncryptionSection  # noqa: PLC0415 - a command loads what it uses
-
-    _flags(said)  # a mistake is told, whatever the command needs
-    return _encryption_with(config.encryption if config is not None else EncryptionSection(), said)
+def resolve_encryption(config: Config | None, options: Said) -> EncryptionSection:
+    """Return the encryption settings without selecting a cluster, for example to read a local file."""
+    _flags(options)  # Report invalid connection flags even though they are unused here.
+    return _encryption_with(config.encryption if config is not None else EncryptionSection(), options)
 
 
-def _encryption_with(section: EncryptionSection, said: Said) -> EncryptionSection:
-    """Return the settings with the command line's keys: recipients replace the file's, identities are added to them.
+def _encryption_with(section: EncryptionSection, options: Said) -> EncryptionSection:
+    """Apply the encryption options from the command line.
 
-    Beside an identity that is said, those of the file that are not on this machine are left out: the key is elsewhere.
+    Recipients replace the configured recipients, while identities are added to the configured identities. If an
+    identity is specified, configured identity files that do not exist on this machine are dropped.
     """
-    recipients = tuple(said.get("recipient", ()))
-    files = tuple(said.get("recipients_file", ()))
-    if "no_encryption" in said and (recipients or files):
+    recipients = tuple(options.get("recipient", ()))
+    files = tuple(options.get("recipients_file", ()))
+    if "no_encryption" in options and (recipients or files):
         raise UsageError(
             "this option cannot be combined with --recipient or --recipients-file",
             subject="--no-encryption",
             next_step="Remove either --no-encryption or the recipient options.",
         )
-    identities = tuple(said.get("identity", ()))
+    identities = tuple(options.get("identity", ()))
     configured = [path for path in section.identity_files if not identities or path.exists()]
     changes: dict[str, object] = {"identity_files": (*configured, *identities)}
-    if "no_encryption" in said:
+    if "no_encryption" in options:
         changes["enabled"] = False
     if recipients or files:
         changes |= {"enabled": True, "recipients": recipients, "recipients_files": files}
     return section.model_copy(update=changes)
 
 
-def _trust(said: Said) -> dict[str, object]:
-    """Return who vouches for snapshots by the command line: each key replaces what the file says of it."""
+def _trust(options: Said) -> dict[str, object]:
+    """Return the `TrustSection` fields that --signing-key and --signer override."""
     changes: dict[str, object] = {}
-    if (key := said.get("signing_key")) is not None:
-        if not key.exists():  # what the file names may be on another machine
+    if (key := options.get("signing_key")) is not None:
+        if not key.exists():  # Only the flag is checked, because a configured key may be on another machine.
             raise UsageError(
                 "the file does not exist",
                 subject=f"--signing-key {key}",
@@ -604,14 +659,14 @@ def _trust(said: Said) -> dict[str, object]:
                 ),
             )
         changes["signing_key"] = key
-    if signers := said.get("signer"):
-        from etcd_dr.domain.signatures import Signer  # noqa: PLC0415 - a command loads what it uses
-
-        files = [text for text in signers if os.path.exists(text)]  # noqa: PTH110 - a key is too long for Path.exists
+    if signers := options.get("signer"):
+        # Path.exists raises an error for a string as long as a public key.
+        files = [text for text in signers if os.path.exists(text)]  # noqa: PTH110
         keys = [text for text in signers if text not in files]
         try:
-            _ = [Signer.parse(text) for text in keys]
-        except ValueError as error:  # the text is not repeated: it may be a secret
+            for text in keys:
+                Signer.parse(text)
+        except ValueError as error:  # The message omits the value, which may be a secret.
             raise UsageError(
                 f"the value is neither an existing file nor a valid public key: {error}",
                 subject="--signer",

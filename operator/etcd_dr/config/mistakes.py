@@ -1,10 +1,10 @@
-"""What is told of mistakes in the configuration: each with its place, and the key or the line that was probably meant.
+"""Formats configuration errors and suggests corrections.
 
-- A section that was shortened (`schedule: hourly`, `changes: true`) is answered in full. Its fields are tried one by one, or those alone
-  that it cannot do without: the line has the first that takes the value. Nothing is read so by itself, because `retention: 7d` decides
-  what is deleted.
-- A key that is not known may be spelled as elsewhere, be another tool's, or stand too high or too deep.
-- A value that may be a secret is never repeated.
+- If a scalar appears in place of a section (`schedule: hourly`), the suggestion shows the section with the first field
+  that accepts the value. The guess is never applied automatically, because a setting such as `retention: 7d` determines
+  which snapshots are deleted.
+- An unknown key is checked for misspellings, names used by other tools and wrong nesting.
+- Messages never include a value that may be a secret.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.validation_messages import MISSING, NO_MAPPING, UNKNOWN_KEY, mistakes
 
 _LONGEST_REPEATED = 60
-"""Keys and tokens are longer, and a mistake must not show them."""
+"""The maximum length of a value in an error message. Longer values could be keys or tokens."""
 _EXAMPLES = {
     "cron": "daily",
     "endpoints": ["https://10.0.0.1:2379"],
@@ -49,15 +49,18 @@ _OTHER_NAMES = {
     "interval": "every period",
     "time_zone": "tz zone",
 }
-"""What other tools call a key, by ours."""
+"""Maps configuration keys to the space-separated names that other tools use for them."""
 
 
 def told_mistakes(error: ValidationError, document: object) -> list[str]:
-    """Return one line for each mistake in the document."""
-    found = list(mistakes(error))
-    missing = [place for place, mistake in found if mistake == MISSING]
+    """Return a one-line message for each validation error in the document."""
+    errors = list(mistakes(error))
+    missing = [key_path for key_path, message in errors if message == MISSING]
     empty = _empty_places(error)
-    return [_placed(place, mistake, document, missing=missing, is_empty=place in empty) for place, mistake in found]
+    return [
+        _placed(key_path, message, document, missing=missing, is_empty=key_path in empty)
+        for key_path, message in errors
+    ]
 
 
 def _empty_places(error: ValidationError) -> set[str]:
@@ -69,67 +72,79 @@ def _empty_places(error: ValidationError) -> set[str]:
     }
 
 
-def _placed(place: str, mistake: str, document: object, *, missing: Sequence[str], is_empty: bool) -> str:
-    """Return a mistake with its place, entries of lists by their names."""
-    parts = place.split(".") if place else []
-    named = []
+def _placed(key_path: str, message: str, document: object, *, missing: Sequence[str], is_empty: bool) -> str:
+    """Format an error with its key path and a suggestion. List entries are identified by name if possible."""
+    parts = key_path.split(".") if key_path else []
+    display_parts = []
     for part in parts:
         document = _entry(document, part)
         name = document.get("name") if part.isdigit() and isinstance(document, dict) else None
-        named.append(name if isinstance(name, str) and is_cluster_name(name) else part)
-    if mistake == UNKNOWN_KEY and (meant := _meant_key(parts, missing)):
-        mistake += f" ({meant})"
-    elif mistake == NO_MAPPING and parts:
+        display_parts.append(name if isinstance(name, str) and is_cluster_name(name) else part)
+    if message == UNKNOWN_KEY and (suggestion := _meant_key(parts, missing)):
+        message += f" ({suggestion})"
+    elif message == NO_MAPPING and parts:
         section, is_optional = _section_at(parts)
         line = f"use {parts[-1]}: {{NAME: VALUE}}"
-        mistake += f"; {line if section is None else _in_full(section, parts[-1], document, is_optional=is_optional)}"
+        message += f"; {line if section is None else _in_full(section, parts[-1], document, is_optional=is_optional)}"
     elif is_empty:
-        mistake += ", but is empty"
-    return f"{'.'.join(named)}: {mistake}" if named else mistake
+        message += ", but is empty"
+    return f"{'.'.join(display_parts)}: {message}" if display_parts else message
 
 
 def _entry(document: object, part: str) -> object:
     if isinstance(document, list) and part.isdigit() and int(part) < len(document):
         return document[int(part)]
     if part == "0" and not isinstance(document, list) and not (isinstance(document, dict) and part in document):
-        return document  # one entry stands where a list belongs
+        return document  # A single entry was written in place of a list.
     return document.get(part) if isinstance(document, dict) else None
 
 
 def _meant_key(parts: Sequence[str], missing: Sequence[str]) -> str:
-    """Return which key was probably meant; empty where none is near. One that is `missing` beside it may be."""
+    """Return a suggestion for an unknown key, or an empty string if no key is similar.
+
+    `missing` lists the paths of missing required keys. Those in the same section are suggested as a last resort.
+    """
     section, _ = _section_at(parts[:-1])
     if section is None:
         return ""
     key = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", parts[-1]).replace("-", "_").lower()
-    known = section.model_fields
-    if own := [name for name in known if name == key or key in _OTHER_NAMES.get(name, "").split()]:
-        return f"did you mean {own[0]}?"
-    holders = [part for part in parts[:-1] if not part.isdigit()]
-    outer, _ = _section_at(holders[:-1])
-    if holders and outer is not None and key in outer.model_fields:
-        return f"move this key up to the same level as {holders[-1]}"
-    below = [name for name in known if (inner := _section_at([*parts[:-1], name])[0]) and key in inner.model_fields]
-    meant = [
-        *(f"{name}.{key}" for name in below if len(below) == 1),
-        *get_close_matches(key, known, 1),
-        *(place.rpartition(".")[2] for place in missing if place.rpartition(".")[0] == ".".join(parts[:-1])),
-    ]
-    return f"did you mean {meant[0]}?" if meant else ""
+    fields = section.model_fields
+    if matches := [name for name in fields if name == key or key in _OTHER_NAMES.get(name, "").split()]:
+        return f"did you mean {matches[0]}?"
+    parents = [part for part in parts[:-1] if not part.isdigit()]
+    outer, _ = _section_at(parents[:-1])
+    if parents and outer is not None and key in outer.model_fields:
+        return f"move this key up to the same level as {parents[-1]}"
+
+    subsections = []
+    for name in fields:
+        inner, _ = _section_at([*parts[:-1], name])
+        if inner is not None and key in inner.model_fields:
+            subsections.append(name)
+    if len(subsections) == 1:
+        return f"did you mean {subsections[0]}.{key}?"
+
+    if similar_keys := get_close_matches(key, fields, 1):
+        return f"did you mean {similar_keys[0]}?"
+    for key_path in missing:
+        parent_path, _, missing_key = key_path.rpartition(".")
+        if parent_path == ".".join(parts[:-1]):
+            return f"did you mean {missing_key}?"
+    return ""
 
 
 def _section_at(path: Sequence[str]) -> tuple[type[BaseModel] | None, bool]:
-    """Return the section that belongs at a place, and whether there may be none."""
+    """Return the section type at a key path and whether it is optional, or (None, False) if there is no section."""
     section: type[BaseModel] = Config
     is_optional = False
     for part in path:
         if part.isdigit():
             continue
         field = section.model_fields.get(part)
-        found = next(_sections_in(field.annotation), None) if field is not None else None
-        if field is None or found is None:
+        subsection = next(_sections_in(field.annotation), None) if field is not None else None
+        if field is None or subsection is None:
             return None, False
-        section = found
+        section = subsection
         is_optional = NoneType in get_args(field.annotation)
     return section, is_optional
 
@@ -142,29 +157,29 @@ def _sections_in(annotation: Any) -> Iterator[type[BaseModel]]:
 
 
 def _in_full(section: type[BaseModel], key: str, value: object, *, is_optional: bool) -> str:
-    """Return what to write for `key: value` where a section belongs. `is_optional`: there may be none, as with `null`."""
-    begin = "" if key.isdigit() else f"{key}: "
+    """Suggest the full form of a section that was written as the scalar `key: value`."""
+    key_prefix = "" if key.isdigit() else f"{key}: "
     if section is StoreSection and isinstance(value, str):
-        return _store(begin, value)
+        return _store(key_prefix, value)
     fields = section.model_fields
     required = [name for name, field in fields.items() if field.is_required()]
     if isinstance(value, bool) and "enabled" not in fields and (is_optional or not value):
         if not value:
-            return f"use {begin}null" if is_optional else f"remove {key}"
+            return f"use {key_prefix}null" if is_optional else f"remove {key}"
         if not required:
-            return f"use {begin}{{}}"
+            return f"use {key_prefix}{{}}"
     hints = []
     for name in required or fields:
         problems = _problems(section, name, value)
-        own = [mistake for place, mistake in problems if place.split(".")[0] == name]
-        if not own and _is_meant(section, name, value):
-            also = [mistake for place, mistake in problems if not place]
-            return "; ".join([f"use {begin}{_line(section, name, value, is_whole=not problems)}", *also])
+        field_errors = [message for key_path, message in problems if key_path.split(".")[0] == name]
+        if not field_errors and _is_meant(section, name, value):
+            section_errors = [message for key_path, message in problems if not key_path]
+            return "; ".join([f"use {key_prefix}{_line(section, name, value, is_whole=not problems)}", *section_errors])
         hints += [f"invalid value for {name}: {correction}" for correction in _corrections(section, name, value)]
     if hints and not isinstance(value, bool):
         return hints[0]
     name = next(iter(required or fields))
-    return f"for example, {begin}{_line(section, name, _EXAMPLES.get(name, '…'), is_whole=len(required) < 2)}"
+    return f"for example, {key_prefix}{_line(section, name, _EXAMPLES.get(name, '…'), is_whole=len(required) < 2)}"
 
 
 def _problems(section: type[BaseModel], name: str, value: object) -> list[tuple[str, str]]:
@@ -176,7 +191,7 @@ def _problems(section: type[BaseModel], name: str, value: object) -> list[tuple[
 
 
 def _corrections(section: type[BaseModel], name: str, value: object) -> list[str]:
-    """Return the errors for this value of a field that show what to write instead."""
+    """Validate a value for one field, and return the error messages that suggest a correction."""
     try:
         section.model_validate({name: value}, context={DIRECTORY: None})
     except ValidationError as error:
@@ -186,21 +201,26 @@ def _corrections(section: type[BaseModel], name: str, value: object) -> list[str
 
 
 def _is_meant(section: type[BaseModel], name: str, value: object) -> bool:
-    """Whether a field that takes the value is likely to be the one: a free text takes anything, and a path has a slash."""
+    """Return whether the user probably intended the value for this field, given that the field accepts it.
+
+    An optional free-text field is not a likely match, because it accepts any string. A path must contain a slash.
+    """
     field = section.model_fields[name]
     if field.is_required() or not isinstance(value, str):
         return True
     kinds = kinds_of(cast("Hashable", field.annotation)) - {NoneType}
-    return "/" in value if kinds == {Path} else kinds != {str} or bool(_problems(section, name, "\0"))
+    if kinds == {Path}:
+        return "/" in value
+    return kinds != {str} or bool(_problems(section, name, "\0"))
 
 
 def _line(section: type[BaseModel], name: str, value: object, *, is_whole: bool) -> str:
-    """Return a section of this field as YAML has it, without what may be a secret."""
-    is_off = "enabled" in section.model_fields and section.model_fields["enabled"].default is False
-    told = {"enabled": True, name: value} if is_off and name != "enabled" else {name: value}
-    text = _flow(told)
+    """Format a section that sets one field as inline YAML, redacting the value if it may be a secret."""
+    is_disabled_by_default = "enabled" in section.model_fields and section.model_fields["enabled"].default is False
+    settings = {"enabled": True, name: value} if is_disabled_by_default and name != "enabled" else {name: value}
+    text = _flow(settings)
     if not section.model_fields[name].repr or len(_flow(value)) > _LONGEST_REPEATED or re.search(r"://[^/]*@", text):
-        text = _flow({**told, name: "…"})
+        text = _flow({**settings, name: "…"})
     return text if is_whole else f"{text[:-1]}, …}}"
 
 
@@ -209,12 +229,12 @@ def _flow(value: object) -> str:
     return text.removesuffix("...\n").strip()
 
 
-def _store(begin: str, text: str) -> str:
-    """Return the section of a store that is named as on the command line."""
+def _store(key_prefix: str, text: str) -> str:
+    """Suggest the store section that is equivalent to a store URL."""
     try:
         store = parse_store_url(text)
     except ValueError as error:
         return str(error)
     name = re.sub(r"[^a-z0-9-]", "-", store.s3.bucket) if store.s3 is not None else "backups"
     settings = {"prefix": store.prefix, store.kind: store.settings.model_dump(mode="json", exclude_unset=True)}
-    return f"use {begin}{_flow({'name': name, **{key: each for key, each in settings.items() if each}})}"
+    return f"use {key_prefix}{_flow({'name': name, **{key: value for key, value in settings.items() if value}})}"

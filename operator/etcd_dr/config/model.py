@@ -1,7 +1,7 @@
-"""The shape of `etcd-dr.yaml`. Field descriptions are the reference: docs/reference/configuration.md is made from them.
+"""The top-level model of `etcd-dr.yaml` and the sections that apply to all clusters.
 
-Nothing that protects etcd waits for what the operator has beside its clusters: the Kubernetes API and its leases, receivers of
-messages, and the status page.
+The class and field docstrings are published in docs/reference/configuration.md. Backups and monitoring never wait for
+the Kubernetes API, leases, notification receivers or the status page.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from etcd_dr.config.fields import (
 )
 from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
 from etcd_dr.config.stores import StoreSection
+from etcd_dr.domain.signatures import Signer
 
 NAMESPACE_PATTERN = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
-"""What the name of a namespace looks like (RFC 1123 label); anything else would bend the path of a call to the API."""
+"""A namespace name (an RFC 1123 label). Other characters could alter the path of an API request."""
 RUNBOOKS = "https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks"
 _HEADER = re.compile(r"[A-Za-z0-9-]{1,64}", re.ASCII)
 _BASE_PATH = re.compile(r"(/[A-Za-z0-9._~-]+)*", re.ASCII)
-_BETWEEN_RECIPIENTS = re.compile(
-    r"\n|[,;\s]\s*(?=age1|ssh-(?:rsa|ed25519) )"
-)  # the comment of an ssh key may hold a comma
+# A comma is a separator only before another key, because the comment of an SSH key can contain commas.
+_BETWEEN_RECIPIENTS = re.compile(r"\n|[,;\s]\s*(?=age1|ssh-(?:rsa|ed25519) )")
 _BETWEEN_SIGNERS = re.compile(r"\n|[,;\s]\s*(?=(?:sk-)?(?:ssh|ecdsa)-\S+ AAAA)")
 
 
@@ -64,7 +64,7 @@ class LeaseSection(Section):
 
     @model_validator(mode="after")
     def _never_two_leaders(self) -> Self:
-        """A leader stops before another one follows, with room for a call that is on its way."""
+        """Check that a leader stops before its lease expires, allowing time for in-flight requests."""
         last_write = self.renew_deadline + 2 * self.request_timeout
         if last_write >= self.duration:
             raise ValueError(
@@ -144,14 +144,14 @@ class NotificationSection(Section):
     def _http(cls, text: str | None) -> str | None:
         if text and (not text.startswith(("http://", "https://")) or any(c.isspace() for c in text)):
             raise CorrectableValue("invalid URL; use the form https://host/path")
-        if right := in_brackets(text or ""):
-            raise ValueError(f"an IPv6 address must be enclosed in brackets: {right}")
+        if corrected := in_brackets(text or ""):
+            raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
         return text
 
     @model_validator(mode="after")
     def _one_address(self) -> Self:
         is_pagerduty = self.format == "pagerduty"
-        addresses = sum(where is not None for where in (self.url, self.url_file))
+        addresses = sum(source is not None for source in (self.url, self.url_file))
         if addresses > 1 or (addresses == 0 and not is_pagerduty):
             raise ValueError(f"receiver {self.name!r}: specify exactly one of url and url_file")
         if is_pagerduty and self.routing_key_file is None:
@@ -163,14 +163,14 @@ class NotificationSection(Section):
 
 def _network(text: str) -> str:
     try:
-        found: IPv4Network | IPv6Network = ip_network(text)
+        network: IPv4Network | IPv6Network = ip_network(text)
     except ValueError as error:
         raise ValueError(f"{text!r} must be an IP address such as 10.0.0.7 or a network such as 10.0.0.0/24") from error
-    if found.prefixlen == 0:
+    if network.prefixlen == 0:
         raise ValueError(
             f"{text!r} matches every address, so anyone could forge the user header; specify only the proxy's addresses"
         )
-    return str(found)
+    return str(network)
 
 
 Network = Annotated[str, AfterValidator(_network), PlainSerializer(str, return_type=str)]
@@ -224,7 +224,6 @@ class PageSection(Section):
 
     @property
     def is_on_loopback(self) -> bool:
-        """Whether only this machine can reach it."""
         host = self.listen.rpartition(":")[0].strip("[]")
         if host == "localhost":
             return True
@@ -243,13 +242,13 @@ class ToolsSection(Section):
     (`etcd-v3.5.30-…`)."""
 
 
-def _divided_by(between: re.Pattern[str]) -> Callable[[object], object]:
-    """Return what makes a list of one text that holds several entries, with commas or one a line."""
+def _divided_by(separator: re.Pattern[str]) -> Callable[[object], object]:
+    """Return a validator that splits a string into a tuple of non-empty entries."""
 
-    def divide(value: object) -> object:
-        return tuple(filter(None, map(str.strip, between.split(value)))) if isinstance(value, str) else value
+    def split(value: object) -> object:
+        return tuple(filter(None, map(str.strip, separator.split(value)))) if isinstance(value, str) else value
 
-    return divide
+    return split
 
 
 class EncryptionSection(Section):
@@ -286,7 +285,6 @@ class TrustSection(Section):
 
     @property
     def is_asked_for(self) -> bool:
-        """Whether signers are trusted by name."""
         return bool(self.signers or self.signers_files)
 
     _split = field_validator("signers", mode="before")(_divided_by(_BETWEEN_SIGNERS))
@@ -294,8 +292,6 @@ class TrustSection(Section):
     @field_validator("signers")
     @classmethod
     def _are_keys(cls, lines: tuple[str, ...]) -> tuple[str, ...]:
-        from etcd_dr.domain.signatures import Signer  # noqa: PLC0415 - only where signers are configured
-
         for line in lines:
             Signer.parse(line)
         return lines
@@ -379,31 +375,30 @@ class Config(Section):
 
     @model_validator(mode="after")
     def _check(self) -> Self:
-        _no_twins("cluster", [c.name for c in self.clusters])
-        _no_twins("store", [s.name for s in self.stores])
-        _no_twins("receiver", [n.name for n in self.notifications])
-        known = {s.name for s in self.stores}
-        listed = ", ".join(sorted(known)) or "none"
+        _no_twins("cluster", [cluster.name for cluster in self.clusters])
+        _no_twins("store", [store.name for store in self.stores])
+        _no_twins("receiver", [receiver.name for receiver in self.notifications])
+
+        store_names = {store.name for store in self.stores}
+        listed = ", ".join(sorted(store_names)) or "none"
         for cluster in self.clusters:
             for name in filter(None, (cluster.store, cluster.watch.store if cluster.watch is not None else "")):
-                if name not in known:
-                    example = (
-                        ""
-                        if cluster.watch is None
-                        else "; add the location of the external backups to stores (see `etcd-dr docs monitor-external-backups`)"
-                    )
-                    raise ValueError(
-                        f"cluster {cluster.name!r}: store {name!r} is not defined in stores (defined: "
-                        f"{listed}){example}"
-                    )
+                if name not in store_names:
+                    message = f"cluster {cluster.name!r}: store {name!r} is not defined in stores (defined: {listed})"
+                    if cluster.watch is not None:
+                        message += (
+                            "; add the location of the external backups to stores "
+                            "(see `etcd-dr docs monitor-external-backups`)"
+                        )
+                    raise ValueError(message)
             if cluster.watch is not None and cluster.watch.store == cluster.store:
                 raise ValueError(
                     f"cluster {cluster.name!r}: `store` must differ from `watch.store` because verification results "
                     "cannot be written to the read-only external backup store"
                 )
             self.store_of(cluster)
-            kept = cluster.companions
-            if kept.is_asked_for and not (self.encryption.enabled or kept.allow_unencrypted):
+            companions = cluster.companions
+            if companions.is_asked_for and not (self.encryption.enabled or companions.allow_unencrypted):
                 raise ValueError(
                     f"cluster {cluster.name!r}: companion files contain private keys, but encryption is disabled; to "
                     "store them unencrypted, set companions.allow_unencrypted: true"
@@ -412,40 +407,42 @@ class Config(Section):
 
     @model_validator(mode="after")
     def _receivers_know_their_clusters(self) -> Self:
-        known = {c.name for c in self.clusters}
+        cluster_names = {cluster.name for cluster in self.clusters}
         for receiver in self.notifications:
-            if unknown := sorted(set(receiver.clusters) - known):
+            if unknown := sorted(set(receiver.clusters) - cluster_names):
                 raise ValueError(f"receiver {receiver.name!r}: no such cluster: {', '.join(unknown)}")
         return self
 
     def store_of(self, cluster: ClusterSection) -> StoreSection:
-        """Return where the snapshots of a cluster are kept, or the proofs of those that are watched. Raises ValueError where nothing
-        says it."""
+        """Return the store for a cluster's snapshots, or for the verification results of its external backups.
+
+        Raises ValueError if the store is not specified and cannot be inferred.
+        """
         if cluster.store:
             return self.store(cluster.store)
-        watched = cluster.watch.store if cluster.watch is not None else ""
-        others = [store for store in self.stores if store.name != watched]
-        if len(others) == 1:
-            return others[0]
-        which = (
-            f"Set the cluster's `store` to one of: {', '.join(each.name for each in others)}"
-            if others
-            else (
+        external_store = cluster.watch.store if cluster.watch is not None else ""
+        candidates = [store for store in self.stores if store.name != external_store]
+        if len(candidates) == 1:
+            return candidates[0]
+
+        if candidates:
+            advice = f"Set the cluster's `store` to one of: {', '.join(store.name for store in candidates)}"
+        else:
+            advice = (
                 "Define another store, such as {name: proofs, directory: {path: /var/lib/etcd-dr}}, and set "
                 "`store: proofs` for the cluster"
             )
-        )
         raise ValueError(
-            f"cluster {cluster.name!r}: verification results require a separate store because store {watched!r} is "
-            f"read-only. {which}"
+            f"cluster {cluster.name!r}: verification results require a separate store because store "
+            f"{external_store!r} is read-only. {advice}"
         )
 
     def store(self, name: str) -> StoreSection:
-        """Return the store of that name; validation has seen to it that every cluster's exists."""
-        return next(s for s in self.stores if s.name == name)
+        """Return the named store. Validation guarantees that every store that a cluster refers to exists."""
+        return next(store for store in self.stores if store.name == name)
 
 
 def _no_twins(kind: str, names: list[str]) -> None:
-    twins = sorted({name for name in names if names.count(name) > 1})
-    if twins:
-        raise ValueError(f"duplicate {kind} name: {', '.join(twins)}")
+    duplicates = sorted({name for name in names if names.count(name) > 1})
+    if duplicates:
+        raise ValueError(f"duplicate {kind} name: {', '.join(duplicates)}")

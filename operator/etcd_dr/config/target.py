@@ -1,121 +1,97 @@
-"""What one command works on: a cluster, its store and its settings, as `layers` makes it of file, flags and environment.
+"""The resolved settings of the cluster that a command operates on.
 
-- Everything is optional until it is asked for: `snapshot list` needs no etcd, `members` needs no store. Asking for a part
-  that is not described raises ConfigError, which says all the ways to describe it.
-- A section that nothing describes has its defaults. It is made when a command asks for it, and its module is loaded
-  then, because a short command uses none of them.
+Each connection is optional, because `snapshot list` needs no etcd and `members` needs no store. If a setting is
+missing, its `require_*` method raises a ConfigError that explains how to specify it.
 """
-
-# ruff: noqa: RUF009 - `_usual` makes a descriptor, which is made to be shared
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 from pydantic import BaseModel
 
+from etcd_dr.config.cluster import (
+    ChangesSection,
+    CompanionsSection,
+    DrillSection,
+    HealthSection,
+    ObjectivesSection,
+    RetentionSection,
+    ScheduleSection,
+    SnapshotSection,
+    TripwireSection,
+    UpkeepSection,
+    WatchSection,
+)
+from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, NodeSection, SshSection, TalosSection
+from etcd_dr.config.helm_values import ChartSecrets
+from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection, TrustSection
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
+from etcd_dr.domain.nodes.discovery import NodeSetup
+from etcd_dr.domain.nodes.distributions import Server, server_of_unit, server_with
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from etcd_dr.hints import ShellCommand, hint
-
-if TYPE_CHECKING:
-    from etcd_dr.config.cluster import (
-        ChangesSection,
-        CompanionsSection,
-        DrillSection,
-        HealthSection,
-        ObjectivesSection,
-        RetentionSection,
-        ScheduleSection,
-        SnapshotSection,
-        TripwireSection,
-        UpkeepSection,
-        WatchSection,
-    )
-    from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, NodeSection, SshSection, TalosSection
-    from etcd_dr.config.helm_values import ChartSecrets
-    from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection, TrustSection
-    from etcd_dr.domain.nodes.discovery import NodeSetup
-    from etcd_dr.domain.nodes.distributions import Server
-
 
 _Section = TypeVar("_Section", bound=BaseModel)
 
 
 class Discovery(NamedTuple):
-    """A domain whose SRV records name the members. `takes_plain`: also those without TLS."""
+    """Settings for discovering members through DNS SRV records.
+
+    If `allows_insecure` is true, endpoints without TLS are also accepted.
+    """
 
     domain: str
     service: str = ""
     takes_plain: bool = True
 
 
-class _Usual:
-    """A field of `Target` that is a section with its defaults, made when it is first asked for, unless one is given."""
-
-    def __init__(self, place: str) -> None:
-        self._place = place
-
-    def __set_name__(self, _owner: type, name: str) -> None:
-        self._name = name
-
-    def __get__(self, target: Target | None, _owner: type) -> Any:
-        if target is None:
-            return None  # what `dataclass` takes as the default, and `__set__` gets where nothing is given
-        values = vars(target)
-        if values[self._name] is None:
-            module, _, section = self._place.partition(".")
-            values[self._name] = getattr(import_module(f"etcd_dr.config.{module}"), section)()
-        return values[self._name]
-
-    def __set__(self, target: Target, value: object) -> None:
-        vars(target)[self._name] = value
-
-
-def _usual(place: str) -> Any:
-    return _Usual(place)
-
-
 @dataclass(frozen=True, kw_only=True)
 class Target:
-    """One cluster to work on. `name` None: not said, and the store may know. `password` is secret and in memory only."""
+    """A cluster, its store and its settings, merged from the configuration file, flags and environment.
+
+    Fields are copied from `Config` and `ClusterSection` by name. If `name` is None, the cluster name can be inferred
+    from the store. `password` is a secret that must stay in memory.
+    """
 
     name: str | None = None
     etcd: EtcdSection | None = None
     discovery: Discovery | None = None
-    """DNS knows the members, and is asked when a command asks them."""
+    """The DNS discovery settings. The lookup is deferred until a command connects to the members."""
     talos: TalosSection | None = None
     password: str | None = field(default=None, repr=False)
     store: StoreSection | None = None
     store_doubt: StoreMisconfigured | None = None
     """Why the store must not be opened: its name is ambiguous, or its credentials exist only in a Secret."""
     watch: WatchSection | None = None
-    """Another tool writes the snapshots, and none are taken."""
+    """The settings for external backups. If they are set, etcd-dr takes no snapshots of this cluster."""
     watched_store: StoreSection | None = None
-    """Where those lie; `store` has the proofs."""
+    """The store that contains the external backups. Their verification results are written to `store`."""
     folder_of: tuple[StoreSection, str] | None = None
-    """The store and the cluster whose folder `store` is by its name, unless it holds clusters itself."""
+    """The parent store and the cluster name, if the path of `store` looks like a cluster's folder.
+
+    This is ignored if `store` contains clusters itself.
+    """
     notes: tuple[str, ...] = ()
-    """What the user should know of how the store was found."""
+    """Notes for the user about how the store was selected."""
     etcd_notes: tuple[str, ...] = ()
-    """What the user should know of how the members are reached."""
+    """Notes for the user about the etcd connection settings."""
     schedule: ScheduleSection | None = None
-    snapshot: SnapshotSection = _usual("cluster.SnapshotSection")
-    retention: RetentionSection = _usual("cluster.RetentionSection")
-    health: HealthSection = _usual("cluster.HealthSection")
-    objectives: ObjectivesSection = _usual("cluster.ObjectivesSection")
-    tripwire: TripwireSection = _usual("cluster.TripwireSection")
-    drill: DrillSection = _usual("cluster.DrillSection")
-    tools: ToolsSection = _usual("model.ToolsSection")
-    companions: CompanionsSection = _usual("cluster.CompanionsSection")
-    changes: ChangesSection = _usual("cluster.ChangesSection")
-    upkeep: UpkeepSection = _usual("cluster.UpkeepSection")
+    snapshot: SnapshotSection = field(default_factory=SnapshotSection.model_construct)
+    retention: RetentionSection = field(default_factory=RetentionSection.model_construct)
+    health: HealthSection = field(default_factory=HealthSection.model_construct)
+    objectives: ObjectivesSection = field(default_factory=ObjectivesSection.model_construct)
+    tripwire: TripwireSection = field(default_factory=TripwireSection.model_construct)
+    drill: DrillSection = field(default_factory=DrillSection.model_construct)
+    tools: ToolsSection = field(default_factory=ToolsSection.model_construct)
+    companions: CompanionsSection = field(default_factory=CompanionsSection.model_construct)
+    changes: ChangesSection = field(default_factory=ChangesSection.model_construct)
+    upkeep: UpkeepSection = field(default_factory=UpkeepSection.model_construct)
     labels: Mapping[str, str] = field(default_factory=dict)
     control_plane: ControlPlaneSection | None = None
     ssh: SshSection | None = None
@@ -128,35 +104,38 @@ class Target:
     """Set if the configuration was read from Helm values."""
     etcd_error: ConfigError | None = None
     """The reason why `etcd` is None although the configuration specifies endpoints."""
-    encryption: EncryptionSection = _usual("model.EncryptionSection")
+    encryption: EncryptionSection = field(default_factory=EncryptionSection.model_construct)
     trust: TrustSection | None = None
-    """Who vouches for what lies in the store; None: nobody is asked, and nothing is signed."""
-    compression: CompressionSection = _usual("model.CompressionSection")
+    """The signing key and trusted signers. If None, records are not signed and signatures are not checked."""
+    compression: CompressionSection = field(default_factory=CompressionSection.model_construct)
     scratch_dir: Path | None = None
     state_dir: Path | None = None
     scratch: bool = True
     scratch_memory_bytes: int = 1 << 30
     upload_grace: timedelta = timedelta(hours=24)
 
-    def replace(self, **changes: object) -> Self:
-        """Return it with these changes, as `replace` does, which would make every section."""
-        return type(self)(**(vars(self) | changes))
+    def replace(self, **changes: Any) -> Self:
+        return replace(self, **changes)
 
     @property
     def may_name_keys(self) -> bool:
-        """False: nothing was said of `encryption`, and to ask for it would load every section."""
-        return vars(self)["encryption"] is not None
+        """Whether any age identity or recipient is configured."""
+        encryption = self.encryption
+        return bool(encryption.identity_files or encryption.recipients or encryption.recipients_files)
 
     @property
     def shown_name(self) -> str:
-        """Its name, or the one that it gets where no store knows it. Two StatefulSets must not share their journals."""
+        """The cluster name, or a default if no name is set.
+
+        The default for a StatefulSet is derived from its name, so that two StatefulSets do not share recovery journals.
+        """
         pods = self.control_plane.in_pods if self.control_plane is not None else None
-        of_set = pods.statefulset.replace("/", ".")[:63].rstrip(".-") if pods is not None else None
-        return self.name or of_set or NAME_FOR_THE_FIRST
+        statefulset_name = pods.statefulset.replace("/", ".")[:63].rstrip(".-") if pods is not None else None
+        return self.name or statefulset_name or NAME_FOR_THE_FIRST
 
     @property
     def has_members(self) -> bool:
-        """Whether anything says how the members are reached."""
+        """Whether a connection to the members is configured, either directly or through Talos."""
         return self.etcd is not None or self.talos is not None
 
     @property
@@ -174,11 +153,13 @@ class Target:
 
     @property
     def server(self) -> Server | None:
-        """The server of k3s, RKE2 or k0s whose unit or files the settings name; None: they name none."""
-        from etcd_dr.domain.nodes.distributions import server_of_unit, server_with  # noqa: PLC0415 - a command loads what it uses
-
-        plane = self.control_plane
-        if plane is not None and plane.platform == "systemd" and (server := server_of_unit(plane.systemd.unit)):
+        """The k3s, RKE2 or k0s server that the configured unit or paths belong to, or None."""
+        control_plane = self.control_plane
+        if (
+            control_plane is not None
+            and control_plane.platform == "systemd"
+            and (server := server_of_unit(control_plane.systemd.unit))
+        ):
             return server
         directories = [store.directory for store in (self.watched_store, self.store) if store is not None]
         paths = [
@@ -190,7 +171,7 @@ class Target:
 
     @property
     def runs_on(self) -> str:
-        """The name of the platform that runs etcd, as domain/nodes/platforms.py has it; empty where nothing says it."""
+        """The platform that runs etcd (see `domain/nodes/platforms.py`), or an empty string if it is unknown."""
         if self.talos is not None:
             return "talos"
         if self.server is not None and self.server.distribution.token:
@@ -198,7 +179,7 @@ class Target:
         return self.control_plane.platform if self.control_plane is not None else ""
 
     def need_own_snapshots(self) -> None:
-        """Raise UsageError where another tool takes the snapshots of this cluster: then etcd-dr takes none."""
+        """Raise UsageError if the cluster is configured only for monitoring external backups."""
         if self.watch is not None:
             raise UsageError(
                 "cannot take snapshots of this cluster: etcd-dr is configured only to monitor and verify its "
@@ -213,7 +194,7 @@ class Target:
             )
 
     def need_etcd(self) -> EtcdSection:
-        """Return how etcd is reached. Raises ConfigError where nothing says it."""
+        """Return the etcd connection settings, or raise ConfigError if they are missing."""
         if self.etcd is None and self.etcd_error is not None:
             raise self.etcd_error
         return _needed(
@@ -232,11 +213,11 @@ class Target:
 
     @property
     def platform(self) -> str:
-        """What snapshots are taken through, as manifests have it."""
+        """The API through which snapshots are taken, as recorded in manifests."""
         return "etcd" if self.talos is None else "talos"
 
     def need_talos(self) -> TalosSection:
-        """Return how Talos is reached. Raises ConfigError where nothing says that this is Talos."""
+        """Return the Talos connection settings, or raise ConfigError if they are missing."""
         return _needed(
             self.talos,
             "no connection to the Talos nodes is configured",
@@ -245,7 +226,7 @@ class Target:
         )
 
     def need_store(self) -> StoreSection:
-        """Return where snapshots are kept. Raises ConfigError where nothing says it."""
+        """Return the store settings, or raise ConfigError if they are missing."""
         return _needed(
             self.store,
             "no store is configured",
@@ -254,7 +235,7 @@ class Target:
         )
 
     def need_control_plane(self) -> ControlPlaneSection:
-        """Return how the nodes are reached. Raises ConfigError where nothing says it."""
+        """Return the node access settings, or raise ConfigError if they are missing."""
         return _needed(
             self.control_plane,
             "the nodes that run etcd are not configured",
@@ -264,7 +245,10 @@ class Target:
         )
 
     def need_recipients(self) -> EncryptionSection:
-        """Return the encryption settings for writing. Raises ConfigError where it is on and has no recipient."""
+        """Return the encryption settings for new snapshots.
+
+        Raises ConfigError if encryption is enabled without a recipient.
+        """
         encryption = self.encryption
         if encryption.enabled and not (encryption.recipients or encryption.recipients_files):
             raise ConfigError(
@@ -282,7 +266,7 @@ class Target:
         return encryption
 
 
-def _needed(section: _Section | None, lacks: str, next_step: str) -> _Section:
+def _needed(section: _Section | None, message: str, next_step: str) -> _Section:
     if section is None:
-        raise ConfigError(lacks, next_step=next_step)
+        raise ConfigError(message, next_step=next_step)
     return section

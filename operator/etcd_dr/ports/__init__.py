@@ -1,5 +1,5 @@
-"""Protocols for what etcd-dr calls; their docstrings are the contract that fakes and real adapters both keep.
+"""Protocols for the external systems that etcd-dr uses.
 
-A port is named for the capability. Every port has one contract suite under tests/contract that runs over its fake
-and its real adapters alike. Ports know domain values and errors, and nothing of any library.
+The docstrings define the contract for real adapters and fakes, and the suites in tests/contract run against both. Ports
+depend only on domain types and errors, never on third-party libraries.
 """

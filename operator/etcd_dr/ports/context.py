@@ -1,9 +1,8 @@
-"""What workflows get from their process: time, randomness, events, progress, and whether to stop.
+"""Process-wide services for workflows: time, randomness, events, progress and cancellation.
 
-- Rules and workflows never ask the machine for time or randomness; they ask the `Context`, so that a test decides both.
-- A request to stop (a signal, a shutdown, a deadline of the caller) is never withdrawn. Work hears it between two
-  chunks and raises Cancelled; the caller that asks to stop does not wait for that.
-- Events and progress are reported and forgotten: nothing that is done depends on whether they arrive.
+- Rules and workflows get time and randomness only from the `Context`, so that tests can control both.
+- Cancellation is permanent and asynchronous. Running work checks for it between chunks and raises Cancelled.
+- Events and progress are best effort. No operation depends on their delivery.
 """
 
 from __future__ import annotations
@@ -21,20 +20,20 @@ Level = Literal["debug", "info", "warning", "error"]
 
 class Clock(Protocol):
     def now(self) -> datetime:
-        """Return the wall clock as an aware UTC moment. It may jump; use `monotonic` for durations."""
+        """Return the current time as an aware UTC datetime. It can jump, so use `monotonic` for durations."""
 
     def monotonic(self) -> float:
-        """Return seconds from an arbitrary start that never go back."""
+        """Return the seconds since an arbitrary starting point. The value never decreases."""
 
 
 class TokenSource(Protocol):
     def token(self) -> str:
-        """Return 48 fresh random bits as 12 lowercase hex digits; unguessable, and unique for all purposes."""
+        """Return an unpredictable, practically unique token of 12 lowercase hex digits (48 bits)."""
 
 
 class Pause(Protocol):
     def __call__(self, seconds: float) -> None:
-        """Return after so many seconds. Raises Cancelled as soon as the process is asked to stop."""
+        """Sleep for the given time. Raises Cancelled as soon as cancellation is requested."""
 
 
 class Cancellation(Protocol):
@@ -43,32 +42,33 @@ class Cancellation(Protocol):
 
     @property
     def reason(self) -> str:
-        """Why, for a person ("SIGTERM"); empty while nothing is cancelled."""
+        """A human-readable reason such as "SIGTERM", or an empty string before cancellation."""
 
     def on_cancel(self, callback: Callable[[], object]) -> AbstractContextManager[None]:
-        """Call `callback` once on a request to stop, from another thread, and at once when there was one already.
+        """Register a cancellation callback for the duration of the context, to interrupt a blocking call.
 
-        Leaving the context removes the callback. It is for waking work that is blocked in a call; it must be short and
-        must not raise.
+        The callback runs once, from another thread, or immediately if cancellation was already requested. It must
+        return quickly and must not raise.
         """
 
 
 def raise_if_cancelled(cancellation: Cancellation) -> None:
-    """Raise Cancelled once the work was asked to stop."""
     if cancellation.is_cancelled:
         raise Cancelled(f"the operation was canceled ({cancellation.reason})")
 
 
 class EventSink(Protocol):
-    """Receives facts. Implementations never raise and never block for long; they may be called from any thread."""
+    """A destination for log events. Implementations are thread-safe, never raise and never block for long."""
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
-        """Record one event. `event` is a fixed dotted name (`snapshot.committed`); values go in fields whose keys are
-        the shared vocabulary of docs/development/internals.md. Never secrets."""
+        """Record an event with a fixed dotted name, such as `snapshot.committed`.
+
+        Use the field names listed in docs/development/internals.md. Never include secrets.
+        """
 
 
 class Progress(Protocol):
-    """Follows one long transfer. Calls are cheap: one per chunk is fine."""
+    """Reports the progress of a long transfer. Calls are cheap enough to make for every chunk."""
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None: ...
 
@@ -79,7 +79,7 @@ class Progress(Protocol):
 
 @dataclass(slots=True)
 class Phase:
-    """How long one part of the work took, and how many bytes went through it (0: none)."""
+    """The duration of one phase of an operation and the number of bytes that it processed."""
 
     name: str
     seconds: float = 0.0
@@ -88,7 +88,7 @@ class Phase:
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What all workflows of one process share."""
+    """The services that all workflows in a process share."""
 
     clock: Clock
     tokens: TokenSource
@@ -96,10 +96,9 @@ class Context:
     progress: Progress
     cancellation: Cancellation
     is_awaited: bool = False
-    """Whether somebody waits for a mere look, and would rather hear soon that an address is wrong."""
+    """Whether a user is waiting for a quick result, so that an unreachable address should fail fast."""
 
     def stopped_by(self, cancellation: Cancellation) -> Context:
-        """Return the same context for work that this ends."""
         return replace(self, cancellation=cancellation)
 
     def raise_if_cancelled(self) -> None:
@@ -107,10 +106,12 @@ class Context:
 
     @contextmanager
     def phase(self, name: str, *, total_bytes: int | None = None, among: list[Phase] | None = None) -> Iterator[Phase]:
-        """Show one part of the work as it goes on, and measure it; `seconds` are there when it has
-        ended. `among` gets it."""
+        """Show the progress of a phase and measure its duration.
+
+        The yielded phase is appended to `phases`, if given. Its `seconds` field is set when the context exits.
+        """
         phase = Phase(name)
-        begun = self.clock.monotonic()
+        started_at = self.clock.monotonic()
         if among is not None:
             among.append(phase)
         self.progress.begin(name, total_bytes=total_bytes)
@@ -118,10 +119,10 @@ class Context:
             yield phase
         finally:
             self.progress.finish()
-            phase.seconds = self.clock.monotonic() - begun
+            phase.seconds = self.clock.monotonic() - started_at
 
     def follow(self, chunks: Iterable[bytes], *, is_shown: bool = True) -> Iterator[bytes]:
-        """Yield the chunks, counted in the phase that is shown. Raises Cancelled between two of them."""
+        """Yield the chunks, checking for cancellation and optionally reporting progress before each one."""
         for chunk in chunks:
             self.raise_if_cancelled()
             if is_shown:

@@ -1,22 +1,22 @@
-"""The nodes that run etcd: how they are stopped, placed, started, looked at, and examined for the doctor.
+"""Protocols for inspecting and controlling the nodes that run etcd.
 
-Every call to a node:
-- `deadline` is seconds for the whole call, the connection included, whatever hangs on the node.
-- Nodes may be used from several threads at once, also one node for things that have nothing to do with each other.
+`deadline` is a timeout in seconds for the entire call, including connecting, and applies even if the node hangs. Nodes
+can be used from several threads, and unrelated operations can run on one node concurrently.
 
-Driving a node:
-- Every call may be repeated: what is done already is success. A call that was cut off at any point, its process killed
-  included, is made whole by calling it again.
-- Nothing is deleted. A data directory is renamed on its own file system; a manifest is moved, not edited in place.
-- Errors: NodeUnreachable (no way to the node, or it vanished in mid-call, or no answer in time), NodeDenied (login,
-  host key, sudo or file rights), NodeFault (the node answered, and it did not work; `context["said"]` has the end of
-  its output, and `context["reason"]` is `disk-full` where it has no space), Cancelled. `subject` is the node's name.
-  What `write` raises comes out as it was raised.
-- What is named by `recovery_id` belongs to that recovery; two recoveries never meet in a name.
+The following rules apply to `Node`:
 
-Talos has calls of its own, and nothing is retried there: the caller decides. A node is wiped, a snapshot is uploaded to
-one node, bootstrap is called and the others join by themselves, so data directories are neither set aside nor placed
-(docs/how-to/recover-talos.md).
+- Every operation is idempotent. Repeating an interrupted call completes it, even if the process was killed.
+- Nothing is deleted. Data directories are renamed on the same file system, and manifests are moved instead of edited.
+- Names are derived from `recovery_id`, so two recoveries never use the same name.
+- NodeUnreachable means that the connection failed, broke or timed out. NodeDenied means a problem with the login, host
+  key, sudo or file permissions. The error's `subject` is the node name.
+- NodeFault means that a command failed on the node. `context["said"]` contains the end of its output, and
+  `context["reason"]` is `disk-full` if the node ran out of disk space.
+- Any call can raise Cancelled. Exceptions from a `write` callback propagate unchanged.
+
+Talos has separate protocols, which leave retries to the caller. A Talos recovery does not move data directories. It
+wipes nodes, uploads a snapshot to one node and bootstraps it, and the other nodes join automatically (see
+docs/how-to/recover-talos.md).
 """
 
 from __future__ import annotations
@@ -39,11 +39,10 @@ Write = Callable[[bytes], object]
 
 
 class MemberFiles(Protocol):
-    """The files of one member where they lie, whether it runs or not: by their names in `member/snap`
-    and in the directory of its log.
+    """Read-only, lock-free access to the files of a running or stopped member.
 
-    Everything together has to be done within the time for which they were opened. Nothing is changed, and no lock is
-    taken. Raises NodeError over a shell, EtcdError through Talos.
+    Files are identified by their names in `member/snap` or the WAL directory. All calls share the timeout that was
+    specified when the files were opened. Failures raise NodeError over a shell and EtcdError through Talos.
     """
 
     @property
@@ -53,21 +52,20 @@ class MemberFiles(Protocol):
     def logs(self) -> Sequence[str]: ...
 
     def database(self) -> DatabasePeek:
-        """Return what the small buckets of the database say. Raises PeekFailed where they cannot be read here."""
+        """Read the database's small metadata buckets, or raise PeekFailed if they cannot be read."""
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
-        """Return a file, or its beginning; of a log file what was written, without what etcd allocated in advance."""
+        """Return up to `limit_bytes` of a file. The preallocated space at the end of a WAL file is omitted."""
 
     def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        """Return those of these log files that have any of `V2_MARKS`, in their order, each with the
-        offset of its last one.
+        """Return the offset of the last `V2_MARKS` match in each WAL file that has a match, in file order.
 
-        None where that is not known. All of them are returned where a search takes as long as reading them.
+        An offset is None if it is unknown. If searching is no faster than reading the files, all files are returned.
         """
 
 
 class SeenNode(Protocol):
-    """A node that can be looked at: all that an assessment asks of it."""
+    """The node operations that a recovery assessment needs."""
 
     @property
     def name(self) -> str:
@@ -75,207 +73,226 @@ class SeenNode(Protocol):
 
     @property
     def place(self) -> str:
-        """Where it is, for a person: `ssh root@10.0.0.4`, `local /var/tmp/demo/m1`."""
+        """A human-readable location, such as `ssh root@10.0.0.4` or `local /var/tmp/demo/m1`."""
 
     def look(self, *, deadline: float) -> NodeReport:
-        """Return what is there. Only a node that cannot be reached is an error: what is wrong is in the state.
+        """Return the node's current state, including any problems. Raises an error only if the node is unreachable.
 
-        Changes nothing, but for one thing: a running etcd whose files were deleted gets its directories back, empty. It
-        would end within 30 s without them, and what it holds open with it.
+        This has one side effect. If the files of a running etcd were deleted, its directories are recreated empty.
+        Otherwise, etcd would exit within 30 seconds, and the files that it still has open would be lost.
         """
 
 
 class SeenControlPlane(Protocol):
-    """The nodes of one cluster to look at, in the configured order."""
+    """The nodes of a cluster in configuration order, for inspection only."""
 
     @property
     def platform(self) -> str:
-        """A name of the configuration's `control_plane.platform`, or `talos`."""
+        """The value of `control_plane.platform`, or `talos`."""
 
     @property
     def nodes(self) -> Sequence[SeenNode]: ...
 
 
 class Node(SeenNode, Protocol):
-    """One control-plane node. Its owner closes it."""
+    """A control-plane node that a recovery can modify. The owner must close it."""
 
     def room(self, *, deadline: float) -> int | None:
-        """Return the free bytes on the file system of the data directory; None where that is not known.
+        """Return the free space on the data directory's file system, or None if it is unknown.
 
-        Raises NodeFault where its data could not be set aside: `member` or the WAL directory is a mount point.
+        Raises NodeFault if `member` or the WAL directory is a mount point, because it could not be moved aside.
         """
 
     def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        """Stop what writes to etcd and keep it stopped, over a reboot too; return the names of what ran before.
+        """Stop the components that write to etcd, and keep them stopped across reboots.
 
-        What only works through a writer goes with it, as kube-scheduler and kube-controller-manager do: they would wait
-        in back-offs, and go on with what they remember. A second call returns the same names. What was meant to run
-        counts as what ran: a manifest in its place, a unit that had failed.
+        Dependent components, such as kube-scheduler and kube-controller-manager, are stopped too. Otherwise, they would
+        back off and later resume with stale caches.
+
+        Returns the names of the components that were running or were meant to run, such as a failed unit or a static
+        pod with a manifest. Repeated calls return the same names.
         """
 
     def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        """Bring back what `fence_writers` stopped for this recovery, in reverse order, and return the names."""
+        """Start the components that `fence_writers` stopped, in reverse order, and return their names."""
 
     def start_writers(self, *, recovery_id: str, deadline: float) -> None:
-        """Do the first part of `lift_fence`: what only works through a writer stays stopped until that is called."""
+        """Start only the components that write to etcd directly. Their dependents stay stopped until `lift_fence`."""
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        """Return the end of the log of a writer, by the name that `fence_writers` has for it; empty
-        where there is none."""
+        """Return the last log lines, if any, of a component whose name `fence_writers` returned."""
 
     def restart_kubelet(self, *, deadline: float) -> bool:
-        """Restart the kubelet, which then reads everything anew; False where this platform has none.
+        """Restart the kubelet so that it reloads its state. Returns False if the platform has no kubelet.
 
-        Containers run on. Until it has reached an API server again, it ends no pod whose manifest is gone.
+        Containers keep running. Until the kubelet reconnects to an API server, it does not stop pods whose manifests
+        were removed.
         """
 
     def api_access(self, *, deadline: float) -> ApiAccess | None:
-        """Return how this node's own kube-apiserver is reached, running or stopped by us.
+        """Return the connection details of this node's kube-apiserver, even if a recovery has stopped it.
 
-        None where it runs none, or keeps no administrator's kubeconfig.
+        Returns None if the node has no API server or no administrator kubeconfig.
         """
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
-        """Stop etcd, keep it stopped, and return when its process is gone: whether it ran before, as for writers."""
+        """Stop etcd, keep it stopped, and wait for its process to exit.
 
-    def etcd_runs(self, *, deadline: float) -> bool:
-        """Say whether a process of etcd is there now."""
+        Returns whether etcd was running or was meant to run before the first call.
+        """
+
+    def etcd_runs(self, *, deadline: float) -> bool: ...
 
     def start_etcd(
         self, *, recovery_id: str, joins: Mapping[str, Sequence[str]] | None = None, deadline: float
     ) -> None:
-        """Start etcd and return when its process is there; whether it serves is asked of etcd itself.
+        """Start etcd and wait until its process exists, without checking that it serves requests.
 
-        With `joins` (member name to peer URLs, this one's included) it is started to join an existing cluster, now and
-        whenever it starts again: etcd ignores these settings once it has data. How it was started before is kept,
-        and `restore_launch` brings it back. An etcd that runs already is left as it is: stop it first.
+        `joins` maps all member names, including this member's, to peer URLs. If it is given, etcd is configured to join
+        that cluster until `restore_launch_settings` is called. etcd ignores these settings once it has data. An etcd
+        that is already running is not changed, so stop it first.
 
-        Raises NodeFault, and starts nothing, where etcd is set to begin with --force-new-cluster.
+        Raises NodeFault without starting etcd if it is configured with --force-new-cluster.
         """
 
     def restore_launch(self, *, recovery_id: str, deadline: float) -> None:
-        """Bring back the way etcd was started before this recovery; it counts from the next start on.
+        """Restore etcd's launch settings from before this recovery. They take effect at the next start.
 
-        A kubelet starts a static pod anew when its manifest changes, so stop etcd first.
+        Stop etcd first, because the kubelet restarts a static pod when its manifest changes.
         """
 
     def export_data(self, write: Write, *, deadline: float) -> None:
-        """Push the data directory as a tar archive to `write`, its WAL directory included; etcd is stopped.
+        """Stream the data and WAL directories to `write` as a tar archive. etcd must be stopped.
 
-        Names are paths from the root without the slash, so that unpacking at / puts everything back.
+        Paths are relative to the root directory, so extracting the archive at / restores every file.
         """
 
     def read_database(self, write: Write, *, deadline: float) -> None:
-        """Push `member/snap/db` to `write`, as it lies there, without a trailer; etcd is stopped.
+        """Stream the raw `member/snap/db` file to `write`, without a checksum trailer.
 
-        One exception: where the files were deleted under a running etcd, what that one still holds open is pushed. It
-        is the last copy on this node, so etcd is not stopped before.
+        etcd must be stopped, unless its files were deleted while it was running. In that case, do not stop etcd. The
+        file that it still has open is the last copy on this node, and this method streams that file.
         """
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
-        """Move `member` out of the data directory (and rename a WAL directory apart from it); return where it is now.
+        """Move `member` and any separate WAL directory to backup paths. etcd must be stopped.
 
-        That is the data directory's aside name, and where that one is a disk of its own, the aside name of `member` in
-        it. What else lies there stays: a --config-file, certificates. None where there was nothing to set aside. What
-        this recovery placed is never set aside, nor what lies there once something was. etcd is stopped.
+        The backup is next to the data directory, or inside it if the data directory is a mount point. Other files, such
+        as certificates or a --config-file, stay in place. Data that this recovery installed, or that appeared after an
+        earlier move, is never moved.
+
+        Returns the backup path, or None if there was nothing to move.
         """
 
     def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
-        """Bring a data directory that was built here to the node, and return what lies there then.
+        """Install a locally built data directory on the node, and return the state of the installed data.
 
-        It gets the owner and mode of the old one, and appears whole: it is streamed beside it first and renamed. Raises
-        NodeFault where a data directory that is not this recovery's is in its place: set it aside first.
+        The data is uploaded to a temporary path and renamed atomically. It gets the owner and mode of the old
+        directory. Raises NodeFault if the destination contains data that this recovery did not install, so call
+        `set_data_aside` first.
         """
 
     def put_data_back(self, *, recovery_id: str, deadline: float) -> bool:
-        """Undo `place_data` and `set_data_aside`: what was placed is renamed to `…-abandoned`, what was set aside gets
-        its name back. Returns whether anything was put back. etcd is stopped."""
+        """Undo `place_data` and `set_data_aside`, and return whether any data was restored.
+
+        The installed data is kept with the suffix `-abandoned`. etcd must be stopped.
+        """
 
     def member_files(self, *, deadline: float) -> MemberFiles:
-        """Return the files that etcd is set up with here, to be read for `deadline` seconds."""
+        """Open the files of this node's member for reading. All reads must finish within `deadline` seconds."""
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes | None:
-        """Return a file of the node whole, None where it does not exist."""
+        """Return the contents of a file on the node, or None if it does not exist."""
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
-        """Write a file whole where none is, with its parent directories; False where one exists, which stays."""
+        """Create a file atomically, along with its parent directories.
+
+        Returns False without changing the file if it already exists.
+        """
 
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
-        """Put a file whole in the place of the node's own, which lies beside it afterwards, under its aside name.
+        """Replace a file atomically, and keep the original next to it as a backup.
 
-        It gets the owner and mode of the old one, and `mode` where there was none. False where the node's own has the
-        same content, and after a first call. Raises NodeFault where another one was written there since.
+        The new file gets the owner and mode of the original, or `mode` if there is no original. Returns False if the
+        contents are identical or the file was already replaced. Raises NodeFault if the file changed after an earlier
+        call.
         """
 
     def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
-        """Undo `replace_file`: what it put there is renamed to `…-abandoned`. Returns whether
-        anything was brought back."""
+        """Undo `replace_file`, and return whether anything was reverted.
+
+        The replacement is kept with the suffix `-abandoned`.
+        """
 
     def close(self) -> None:
-        """Release the connection; what runs on the node goes on. Safe to call twice."""
+        """Close the connection without stopping processes on the node. Safe to call twice."""
 
 
 @runtime_checkable
 class FetchingNode(Protocol):
-    """What a Node may do beside that, where the way to it is slow: fetch a snapshot from the store itself."""
+    """A node that can download a snapshot directly from the store, which avoids a slow upload to the node."""
 
     @property
     def fetches_from_bytes(self) -> int:
-        """The size of a database from which that is worth it."""
+        """The minimum database size for which a direct download is worthwhile."""
 
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
-        """Do as `Node.place_data` with a directory that was built from this snapshot, and send only what differs.
+        """Install a data directory like `Node.place_data`, sending only its differences from the downloaded snapshot.
 
-        Returns how many bytes of the database that were; None where the data was in place already. Raises any
-        EtcdDrError where it does not work: nothing was placed then, or all of it, and `place_data` does the rest.
+        Returns the number of database bytes sent, or None if the data was already installed. The installation is
+        atomic, so the caller can fall back to `place_data` after any EtcdDrError.
         """
 
 
 class ControlPlane(SeenControlPlane, Protocol):
-    """The same nodes to drive."""
+    """The nodes of a cluster, with the operations that a recovery needs to control them."""
 
     @property
     def nodes(self) -> Sequence[Node]: ...
 
     def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
-        """Keep the platform from starting etcd on what it makes anew, as a StatefulSet does; what runs is left alone.
+        """Prevent the platform from starting etcd in recreated pods. Running members are not affected.
 
-        `stops_failing`: an etcd that keeps ending is not started again either. Returns whether the hold is a new one:
-        False, too, where nothing has to be held. `stop_etcd` and `start_etcd` hold by themselves.
+        If `stops_failing` is true, a crash-looping etcd is not restarted either. Returns False if scheduling was
+        already blocked or the platform needs no block. `stop_etcd` and `start_etcd` apply the block automatically.
         """
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
-        """End the hold, without a restart of what runs, and return the nodes whose etcd it kept stopped.
+        """Unblock pod scheduling without restarting running members, and return the nodes that were blocked.
 
-        While there are any it stays, unless `starts_waiting`: they may have no data, and would begin anew.
+        If any node is blocked, the block remains unless `starts_waiting` is true. Such nodes may have no data and could
+        bootstrap an empty cluster.
         """
 
     def close(self) -> None: ...
 
 
 class ExaminedNode(Protocol):
-    """A node that the doctor examines: everything that may matter, in one go. Its owner closes it."""
+    """A node from which `etcd-dr doctor` collects diagnostics. The owner must close it."""
 
     @property
     def name(self) -> str: ...
 
     def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
-        """Return the evidence, changing nothing. `reads_log`: with what an upgrade would meet in etcd's write-ahead
-        log. What failed is in it, with what was answered before; raises only Cancelled."""
+        """Collect diagnostics without changing the node.
+
+        If `reads_log` is true, the WAL is also checked for entries that affect an upgrade. Failures are recorded in the
+        report along with partial results, so only Cancelled is raised.
+        """
 
     def close(self) -> None:
-        """Release the connection. Safe to call twice, and after a call that still hangs."""
+        """Close the connection. Safe to call twice, and while another call is hanging."""
 
 
 class TalosNode(Protocol):
-    """What can be asked of a node without changing it. It answers for itself; no other one does in its place.
+    """Read-only access to one Talos node. Responses always come from that node.
 
-    - Every lower-level error is translated, also inside streams: MemberUnreachable, MemberTimeout, AccessDenied (names
-      the role that is needed), TlsRefused, StreamBroken, or EtcdError. `subject` is the node's address, and
-      `context["grpc_status"]` what the node's API answered.
-    - What etcd itself says arrives as EtcdError with etcd's sentence: Talos passes its texts on and not its codes.
-      Without a running etcd the calls about it hang until the deadline (clientv3 waits for a connection).
-    - `close` ends every call.
+    - All failures, including those in streams, raise MemberUnreachable, MemberTimeout, AccessDenied (which names the
+      required role), TlsRefused, StreamBroken or EtcdError. `subject` is the node's address, and
+      `context["grpc_status"]` is the status from the Talos API.
+    - Errors from etcd are raised as a plain EtcdError, because Talos forwards their messages but not their codes.
+    - If etcd is not running, etcd calls hang until the timeout, because clientv3 waits for a connection.
+    - `close` interrupts all pending calls.
     """
 
     @property
@@ -287,58 +304,71 @@ class TalosNode(Protocol):
     def services(self, *, deadline: float) -> tuple[ServiceReport, ...]: ...
 
     def etcd_status(self, *, deadline: float) -> MemberStatus:
-        """Return etcd's status on this node. Talos reports neither cluster id nor revision: both are 0."""
+        """Return the member's status. The cluster ID and revision are 0, because Talos does not report them."""
 
     def etcd_members(self, *, local: bool, deadline: float) -> tuple[Member, ...]:
-        """Return the member list in order of id: this node's own view, or through any member that has quorum."""
+        """Return the members, sorted by ID.
+
+        If `local` is true, the list is this node's own view. Otherwise, it comes from any member that has quorum.
+        """
 
     def etcd_alarms(self, *, deadline: float) -> tuple[Alarm, ...]: ...
 
-    def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002 - Talos' word
-        """Return one resource, or None where there is none of this id or the version has no such type."""
+    def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002
+        """Return a resource, or None if it does not exist or this Talos version lacks the resource type."""
 
     def resources(self, kind: ResourceKind, *, deadline: float) -> tuple[TalosResource, ...]: ...
 
     def list_directory(self, path: str, *, deadline: float) -> tuple[FileEntry, ...] | None:
-        """Return what lies in a directory, itself not included; None where it does not exist."""
+        """Return the entries in a directory, excluding the directory itself, or None if it does not exist."""
 
     def mounts(self, *, deadline: float) -> tuple[MountUse, ...]: ...
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
-        """Return the last lines of a system service's log; -1: all that the node still has, up to 1 MiB."""
+        """Return the last lines of a system service's log. If `lines` is -1, return the entire log, up to 1 MiB."""
 
     def kubeconfig(self, *, deadline: float) -> bytes:
-        """Return a kubeconfig of a Kubernetes administrator, which Talos makes anew for each call. Needs os:admin."""
+        """Generate a new administrator kubeconfig. Requires the os:admin role."""
 
     def clock_reading(self, *, deadline: float) -> ClockReading:
-        """Return the node's clock beside ours. The node asks nobody for it. EtcdError where it does not tell."""
+        """Compare the node's clock with the local clock, without contacting a time server.
+
+        Raises EtcdError if the node does not report its time.
+        """
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes:
-        """Return a small file. A read that fails half-way looks like its end: the node does not say it."""
+        """Return the contents of a small file.
+
+        The result can be silently truncated, because Talos reports a read error as the end of the file.
+        """
 
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream:
-        """Return etcd's snapshot of this node. A truncated one ends like a whole one: only the trailer tells."""
+        """Stream an etcd snapshot from this node. Truncation can be detected only from the checksum trailer."""
 
     def read_stream(self, path: str, *, stall_deadline: float, total_deadline: float) -> SnapshotStream:
-        """Return the bytes of a file of any size; the same warning."""
+        """Stream a file of any size. As with `read_file`, the result can be silently truncated."""
 
     def close(self) -> None:
         """Release the connection. Safe to call twice."""
 
 
 class TalosActor(TalosNode, Protocol):
-    """What changes a node: for recoveries, with os:admin."""
+    """The operations that modify a Talos node. They require the os:admin role unless noted otherwise."""
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
-        """Put a snapshot where Bootstrap looks for it. It stays there until a restore consumes it."""
+        """Upload a snapshot for `bootstrap`. It remains on the node until a restore consumes it."""
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
-        """Begin a cluster on this node. Answers before the restore runs: follow the service etcd afterwards."""
+        """Bootstrap a cluster on this node.
+
+        The call returns before the restore runs, so monitor the etcd service for the result.
+        """
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
-        """Wipe exactly these system partitions and reboot; return the actor id of its events.
+        """Wipe the given system partitions, reboot, and return the actor ID of the resulting Talos events.
 
-        An empty list would mean the whole disk, the machine's configuration included: AssertionError.
+        Raises AssertionError if `labels` is empty, because Talos would wipe the entire disk, including the machine
+        configuration.
         """
 
     def reboot(self, *, deadline: float) -> str: ...
@@ -346,33 +376,34 @@ class TalosActor(TalosNode, Protocol):
     def remove_member(self, member_id: int, *, deadline: float) -> None: ...
 
     def defragment(self, *, deadline: float) -> None:
-        """Rewrite the database of this node's member, which answers nothing meanwhile. os:operator is enough."""
+        """Defragment the member, which serves no requests until it finishes. Requires only os:operator."""
 
     def disarm_alarms(self, *, deadline: float) -> None:
-        """Disarm every alarm of the cluster: Talos knows no single one. os:operator is enough."""
+        """Disarm all alarms in the cluster, because Talos cannot disarm a single alarm. Requires only os:operator."""
 
 
 class TalosFleet(Protocol):
-    """The control plane nodes of one cluster."""
+    """The control-plane nodes of a Talos cluster."""
 
     def nodes(self) -> Sequence[str]:
-        """Return the addresses. Where none are configured, the cluster is asked, which takes a moment."""
+        """Return the node addresses. If none are configured, this queries the cluster."""
 
     def open(self, address: str) -> TalosActor:
-        """Return a connection to one node without waiting for it; the caller closes it. Raises ConfigError.
+        """Return a client for one node without waiting for it to connect. The caller must close it.
 
-        The talosconfig is read afresh each time: in a pod it is renewed every few hours.
+        The talosconfig is reloaded each time, because it is renewed every few hours in a pod. Raises ConfigError if it
+        cannot be used.
         """
 
 
 class PortProbe(Protocol):
-    """Looks at TCP ports. Nothing raises; a failure carries a code of errors.py (`etcd.unreachable`, `etcd.tls`, ...).
+    """Probes TCP ports, sending at most a TLS handshake and verifying no certificates.
 
-    No certificate is verified and nothing is sent but a TLS greeting.
+    Failures are not raised. They are returned with an error code such as `etcd.unreachable` or `etcd.tls`.
     """
 
     def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
-        """Return whether the port accepts a connection; False for a refusal."""
+        """Return True if the port accepts a connection, or False if the connection is refused."""
 
     def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
-        """Return who signed the certificate that the port shows: a key identifier as hex, else the issuer's name."""
+        """Return the authority key identifier of the port's certificate in hex, or else the issuer's name."""

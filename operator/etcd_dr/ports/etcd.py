@@ -1,11 +1,12 @@
-"""etcd's members, one at a time: what is asked of them, what changes a cluster, and what they show outside gRPC.
+"""Protocols for querying, administering and watching individual etcd members.
 
-- `deadline` is seconds for the whole call. No answer is asked for twice: the caller decides. Only a connection that
-  fails before anything was answered is followed by another one, since an address may lead to several members.
-- All methods may be called from several threads.
-- What changes a cluster has a Protocol of its own, so that reading never can.
-- Changes come as the bytes of `mvccpb.Event` that etcd sent, without what the key had before. Take them at once: what
-  is not taken waits in the member's memory.
+- `deadline` is a timeout in seconds for the entire call.
+- Retrying requests is up to the caller. A connection is retried only if it fails before any response, because an
+  address can lead to several members.
+- All methods are thread-safe.
+- Operations that modify the cluster have a separate protocol, so that read-only code cannot call them.
+- Changes are serialized `mvccpb.Event` messages without the previous value. Consume them promptly, because the member
+  buffers unread events in memory.
 """
 
 from __future__ import annotations
@@ -23,41 +24,48 @@ from etcd_dr.domain.nodes.surroundings import LoginInUse
 
 
 class EtcdLogin(Protocol):
-    """The password is read when it is needed, and never leaves this object in clear."""
+    """The configured etcd credentials. The password is read on demand and is never exposed in plaintext."""
 
     @property
     def in_use(self) -> LoginInUse: ...
 
     def fits(self, stored: bytes) -> bool:
-        """Whether the configured password is the one of this hash. Raises ConfigError where it cannot be read."""
+        """Return whether the configured password matches a stored hash.
+
+        Raises ConfigError if the password cannot be read.
+        """
 
     def hashed(self) -> bytes:
-        """Return a new hash of the configured password, as etcd keeps it: 60 bytes. Raises ConfigError."""
+        """Return a new 60-byte hash of the configured password in etcd's format.
+
+        Raises ConfigError if the password cannot be read.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A piece of the stream. `remaining_bytes` is what etcd announces as still to come *after* this piece, the
-    32-byte trailer not counted (maintenance.go, Snapshot); None where the source cannot say."""
+    """One message of a snapshot stream.
+
+    `remaining_bytes` is the number of bytes after this chunk, excluding the 32-byte trailer (etcd: maintenance.go,
+    Snapshot). It is None if the source does not report it.
+    """
 
     blob: bytes
     remaining_bytes: int | None
 
 
 class SnapshotStream(Protocol):
-    """An open stream. It pins a read transaction on the member: leave it quickly, and always leave it.
+    """A single-use stream of snapshot chunks.
 
-    - The member is first asked when the iteration begins; it is iterated once.
-    - Iteration yields chunks in order, raises the port's errors (never the library's), and ends when the server ends.
-    - A wait for one message longer than the stall deadline raises MemberTimeout. Only our own waiting counts: a
-      consumer may keep a chunk as long as it likes.
-    - A total longer than the total deadline raises MemberTimeout too, and there all time counts, the
-      consumer's as well.
-    - It does *not* judge the content: counting, the trailer and empty messages are the pipeline's matter, because they
-      are the same for every source.
-    - Leaving the context cancels the stream; safe at any point and from the iterating thread. Iterating after that
-      raises Cancelled.
-    - `cancel` may be called from another thread, at any time; iteration then raises Cancelled, even out of a wait.
+    The stream keeps a read transaction open on the member, so always exit its context promptly.
+
+    - The request is sent when iteration starts. Chunks arrive in order until the server closes the stream, and library
+      errors are translated as for `EtcdMember`.
+    - MemberTimeout is raised if either timeout expires. The stall timeout covers only the wait for one message, while
+      the total timeout includes the time spent in the consumer.
+    - The content is not validated. The snapshot pipeline checks sizes, the trailer and empty messages for all sources.
+    - Exiting the context cancels the stream and is safe at any point. `cancel` can also be called from another thread.
+      In both cases, pending and later iteration raises Cancelled.
     """
 
     def __enter__(self) -> Self: ...
@@ -72,21 +80,23 @@ class SnapshotStream(Protocol):
 
 
 class EtcdMember(Protocol):
-    """A connection to one member. Where its address leads to several, `status` says which one it is now.
+    """A read-only connection to one member. If the address leads to several members, `status` identifies the member.
 
-    - A member that does not answer in time raises MemberTimeout. Every lower-level error is translated, also inside
-      stream iteration: MemberUnreachable, MemberTimeout, AccessDenied, TlsRefused, RevisionUnavailable, StreamBroken,
-      or EtcdError where nothing fits better. `subject` is the endpoint.
-    - Where one class has several causes, `context["reason"]` tells them apart. MemberTimeout: `deadline`, `stalled` (a
-      stream), `silent` (the connection), `no-quorum` (the member itself gave up waiting), `leader-changed` (an election
-      ended meanwhile: the next try is answered). RevisionUnavailable: `compacted`, `future`. TlsRefused: which
-      certificate is at fault and how (`authority`, `name`, `expired`, `client-expired`, ...). EtcdError: `learner` (see
-      below), `corrupt` (a CORRUPT alarm blocks the member), `closed` (by `close`), ...
-    - A learner serves `status`, a local `read` and, from etcd 3.5, `snapshot`. It refuses everything else: EtcdError
-      with the reason `learner` (etcd: interceptor.go).
-    - Without quorum a member serves `status`, local `read` and `member_list`, `hash_kv` and `snapshot`. With
-      authentication on, only to a client certificate that names the user: a password is checked through quorum.
-    - A failed connection may be examined before the error is raised, for up to half a second past the deadline.
+    All failures, including those in streams, raise MemberUnreachable, MemberTimeout, AccessDenied, TlsRefused,
+    RevisionUnavailable, StreamBroken or EtcdError, with the endpoint as `subject`. Diagnosing a failed connection can
+    exceed the timeout by up to half a second. `context["reason"]` identifies the cause:
+
+    - MemberTimeout: `deadline`, `stalled` (an idle stream), `silent` (an unresponsive connection), `no-quorum` (the
+      request timed out on the member) or `leader-changed` (an election finished, so a retry should succeed).
+    - RevisionUnavailable: `compacted` or `future`.
+    - TlsRefused: the certificate problem, such as `authority`, `name`, `expired` or `client-expired`.
+    - EtcdError: for example `learner`, `corrupt` (a CORRUPT alarm is active) or `closed` (`close` was called).
+
+    A learner serves only `status`, a local `read` and, since etcd 3.5, `snapshot` (etcd: interceptor.go).
+
+    Without quorum, a member serves `status`, `hash_kv`, `snapshot`, and local `read` and `member_list` calls. If
+    authentication is enabled, this requires a client certificate that names the user, because password checks need
+    quorum.
     """
 
     @property
@@ -94,7 +104,7 @@ class EtcdMember(Protocol):
         """The client URL as configured, for errors and reports."""
 
     def pin(self, member_id: int | None) -> None:
-        """Send all later requests to this member only, even if the endpoint is a load balancer or the connection breaks.
+        """Send all later requests only to this member, even through a load balancer or after reconnecting.
 
         Call this before any request that is meant for a specific member. It does no I/O. If the endpoint leads only to
         other members, requests are not sent and raise MemberUnreachable with the reason `wrong-member`. If it is a gRPC
@@ -105,44 +115,47 @@ class EtcdMember(Protocol):
         """Return the member's own status. Works without quorum and on learners."""
 
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
-        """Return the members in order of id; with `linearizable` through quorum (etcd 3.5+; 3.4 always answers
-        locally, whatever is asked). Raises EtcdError with the reason `proxy` if a gRPC proxy lists itself instead."""
+        """Return the members, sorted by ID.
+
+        etcd 3.4 ignores `linearizable` and always responds locally. Raises EtcdError with the reason `proxy` if a gRPC
+        proxy lists itself instead of the members.
+        """
 
     def alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
-        """Return all active alarms of the cluster. Needs quorum: without it, MemberTimeout."""
+        """Return the cluster's active alarms. Raises MemberTimeout if there is no quorum."""
 
     def hash_kv(self, *, revision: int, deadline: float) -> HashKv:
-        """Return the member's hash at `revision` (0: current) with the compact revision it was taken at.
+        """Return the member's hash and compact revision at `revision`, where 0 means the current revision.
 
-        It blocks reads and writes of that member while it runs (1-4 s per GB): ask followers, and rarely.
-        Raises RevisionUnavailable when the revision is compacted or in the future.
+        Hashing blocks the member's reads and writes for 1-4 seconds per GB, so use it sparingly and prefer followers.
+        Raises RevisionUnavailable if the revision is compacted or in the future.
         """
 
     def read(self, *, linearizable: bool, deadline: float) -> int:
-        """Read one (absent) key and return the revision seen. Linearizable is the true test of quorum.
+        """Read the nonexistent key `health`, as etcdctl does, and return the current revision.
 
-        AccessDenied from a linearizable read still means that there is one: etcd asks the quorum first and checks the
-        user's rights after that (v3_server.go, Range). The key is `health`, which etcdctl reads for the same purpose.
+        A linearizable read confirms quorum even if it raises AccessDenied, because etcd checks permissions only after
+        it has contacted a quorum (v3_server.go, Range).
         """
 
     def count_keys(self, *, prefix: bytes = b"", deadline: float) -> KeyCount:
-        """Return how many live keys begin with `prefix` (none: all keys), through quorum.
+        """Count the live keys that start with `prefix`, using a linearizable read.
 
-        Only the number travels, but etcd walks its index over all of them: half a second per million keys, during
-        which writes to this member wait (docs/concepts/resource-usage.md). The role needs read access to the whole range: else
-        AccessDenied.
+        etcd scans its index for about half a second per million keys, which blocks writes on this member (see
+        docs/concepts/resource-usage.md). Raises AccessDenied unless the user can read the entire range.
         """
 
     def first_key(self, *, since: bytes, deadline: float) -> bytes | None:
-        """Return the first live key that is not before `since`, through quorum; None: there is none.
+        """Return the first live key at or after `since` using a linearizable read, or None if there is no such key.
 
-        etcd walks its index over all that follow, as for `count_keys`, and asks the role for the same.
+        etcd scans all following keys, so the cost and required permissions are the same as for `count_keys`.
         """
 
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream:
-        """Return a snapshot stream; see SnapshotStream. Nothing is asked of the member before it is iterated.
+        """Return a snapshot stream. The request is not sent until iteration starts.
 
-        `stall_deadline` is the longest wait for one message, `total_deadline` runs from this call; both are seconds.
+        `stall_deadline` limits the wait for one message, and `total_deadline` limits the time from this call. Both are
+        in seconds.
         """
 
     def close(self) -> None:
@@ -150,16 +163,16 @@ class EtcdMember(Protocol):
 
 
 class EtcdConnector(Protocol):
-    """Makes member connections with the configured TLS material and credentials.
+    """Creates member connections with the configured TLS files and credentials.
 
-    Certificates are read afresh for each connection, so that rotated files are picked up.
+    Certificates are reloaded for each connection, so that they can be rotated.
     """
 
     def connect(self, endpoint: str) -> EtcdMember:
-        """Return a connection for one client URL without waiting for it; the caller closes it.
+        """Return a client for one endpoint without waiting for it to connect. The caller must close it.
 
-        Raises ConfigError when the URL is none, or a certificate, key or password file cannot be used. A client
-        certificate that has expired is no such error: the member judges it, and its refusal (TlsRefused) names it.
+        Raises ConfigError if the URL is invalid or a certificate, key or password file is unusable. An expired client
+        certificate is reported later as TlsRefused, when the member rejects it.
         """
 
     @property
@@ -168,7 +181,7 @@ class EtcdConnector(Protocol):
 
 
 class EtcdAdmin(Protocol):
-    """A connection to exactly one member, with the rights to change the cluster. Errors are as in EtcdMember.
+    """A connection to one member that can modify the cluster. It raises the same errors as `EtcdMember`.
 
     All calls need quorum, except `defragment` and the local reads `count_keys` and `sample_keys`.
     """
@@ -180,105 +193,115 @@ class EtcdAdmin(Protocol):
         """Send all later requests to this member only. See `EtcdMember.pin`."""
 
     def add_learner(self, peer_urls: Sequence[str], *, deadline: float) -> Member:
-        """Add a learner (etcd 3.4+) and return it; its name is empty until it starts.
+        """Add a learner (etcd 3.4+) and return it. Its name is empty until it starts.
 
-        Raises EtcdError with `reason` `exists` where a member has one of these URLs, `too-many-learners` where one is
-        there already (etcd allows one by default), `unhealthy`, or `id-removed` where a member with these URLs was
-        added and removed within this second: etcd makes the id of URLs and the second, and takes no removed id
-        (etcd: membership/member.go, computeMemberId). The next second has another one.
+        Raises EtcdError with one of these reasons:
+
+        - `exists`: a member already has one of the URLs.
+        - `too-many-learners`: the learner limit, which is one by default, was reached.
+        - `unhealthy`: etcd considers the cluster too unhealthy to reconfigure.
+        - `id-removed`: a member with these URLs was added and removed within the current second. Retry a second later,
+          because the ID is derived from the URLs and the time (etcd: membership/member.go, computeMemberId).
         """
 
     def promote(self, member_id: int, *, deadline: float) -> None:
-        """Let a learner vote. Raises EtcdError with `reason` `not-ready` while it lags behind its leader, `not-learner`
-        where it votes already, `not-found`."""
+        """Promote a learner to a voting member.
+
+        Raises EtcdError with the reason `not-ready` if the learner has not caught up, `not-learner` if it is already a
+        voter, or `not-found`.
+        """
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
-        """Remove a member. Raises EtcdError with `reason` `not-found`, or `unhealthy` where etcd refuses because
-        too few started members would be left."""
+        """Remove a member from the cluster.
+
+        Raises EtcdError with the reason `not-found`, or `unhealthy` if too few started members would remain.
+        """
 
     def update_member(self, member_id: int, peer_urls: Sequence[str], *, deadline: float) -> None:
-        """Tell all members under which URLs this one is found from now on. Raises EtcdError with `reason` `not-found`,
-        or `exists` where another one has such a URL."""
+        """Change a member's peer URLs.
+
+        Raises EtcdError with the reason `not-found`, or `exists` if another member has one of the URLs.
+        """
 
     def disarm(self, alarm: Alarm, *, deadline: float) -> None:
-        """Disarm one alarm; one that is not raised is success."""
+        """Disarm an alarm. It is not an error if the alarm is inactive."""
 
     def compact(self, revision: int, *, deadline: float) -> None:
-        """Forget history below `revision` and wait until it is done on this member; compacted already is success."""
+        """Compact the history before `revision`, and wait for this member to finish.
+
+        It is not an error if the revision is already compacted.
+        """
 
     def defragment(self, *, deadline: float) -> None:
-        """Rewrite this member's database; it answers nothing meanwhile."""
+        """Defragment the member, which serves no requests until it finishes."""
 
     def put(self, key: bytes, value: bytes, *, deadline: float) -> int:
-        """Write one key through quorum and return its revision.
+        """Write a key and return the new revision.
 
-        Raises EtcdError with `reason` `no-space` while a NOSPACE alarm is raised.
+        Raises EtcdError with the reason `no-space` while a NOSPACE alarm is active.
         """
 
     def get(self, key: bytes, *, deadline: float) -> bytes | None:
-        """Read one key through quorum."""
+        """Return a key's value using a linearizable read, or None if the key does not exist."""
 
     def delete(self, key: bytes, *, deadline: float) -> None:
-        """Delete one key; missing is success."""
+        """Delete a key if it exists."""
 
     def delete_unchanged(self, key: bytes, revision: int, *, deadline: float) -> bool:
-        """Delete a key that was last written at this revision; False: it was written since, or is not there."""
+        """Delete a key only if it was last modified at `revision`, and return whether it was deleted."""
 
     def count_keys(self, *, revision: int = 0, deadline: float) -> int:
-        """Return how many keys there are, read locally, at `revision` (0: now)."""
+        """Count the keys on this member at `revision`, where 0 means the current revision."""
 
     def sample_keys(self, keys: Sequence[bytes], *, revision: int = 0, deadline: float) -> dict[bytes, bytes]:
-        """Return the serialised mvccpb.KeyValue of each of these keys that exists, read locally, at
-        `revision` (0: now).
+        """Return the serialized `mvccpb.KeyValue` of each given key that exists on this member at `revision`.
 
-        `deadline` is for all of them.
+        Revision 0 means the current revision. `deadline` applies to all reads together.
         """
 
     def close(self) -> None: ...
 
 
 class AdminConnector(EtcdConnector, Protocol):
-    """Also makes connections that may change the cluster."""
+    """A connector that can also create connections that modify the cluster."""
 
     def administer(self, endpoint: str) -> EtcdAdmin: ...
 
 
 class MemberProbe(Protocol):
-    """Asks one member at a time for its HTTP pages, its clock, and the certificates that it and we show.
+    """Probes a member's HTTP endpoints, clock and certificates.
 
-    - Nothing here raises an EtcdDrError: a member that cannot be asked is the answer. Failures carry the codes of
-      errors.py (`etcd.unreachable`, `etcd.timeout`, `etcd.tls`, `config`), `http.<status>` for a page that is refused
-      or not there, and `http.malformed` for one that cannot be understood.
-    - A name lookup is beyond control and may take longer than the deadline: callers that must go on do not wait for it.
-    - Files of certificates are read afresh each time, since they rotate.
+    - Failures are returned instead of raised. Their codes are `etcd.unreachable`, `etcd.timeout`, `etcd.tls`, `config`,
+      `http.<status>` for an HTTP error, and `http.malformed` for an unparsable response.
+    - A DNS lookup cannot be interrupted and can exceed the timeout. Callers that need a strict limit must enforce it.
+    - Certificate files are reloaded for each call, because they can be rotated.
     """
 
     def visit(self, url: str, *, deadline: float) -> HttpProbe:
-        """Ask a client or metrics URL for /livez, /metrics, /debug/vars, /version, /health and
-        /readyz, over one connection.
+        """Request /livez, /metrics, /debug/vars, /version, /health and /readyz over one connection.
 
-        The pages that need quorum come last, so that without it the others still answer in time. The certificate is
-        the server's, and is returned even when it was not accepted.
+        `url` is a client or metrics URL. The paths that need quorum are requested last, so that they cannot use up the
+        timeout of the others. The result includes the server's certificate even if it failed verification.
         """
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> Answer[Certificate]:
-        """Return the certificate that a TLS port shows, accepted or not; `role` is what it will be labelled as.
+        """Return the certificate that a TLS port presents, labeled with `role`, even if it fails verification.
 
-        A port without TLS, or that shows no certificate before it has accepted ours, is a failure `etcd.tls`; an
-        `http://` URL is not asked.
+        The result is an `etcd.tls` failure if the port does not use TLS or rejects the client before presenting a
+        certificate. An `http://` URL is not probed.
         """
 
     def addresses(self, url: str) -> tuple[str, ...]:
-        """Return the IP addresses that the host of an endpoint leads to from here; nothing where there are none."""
+        """Resolve the URL's host to IP addresses, or return an empty tuple if it does not resolve."""
 
     def own_certificates(self) -> Answer[tuple[Certificate, ...]]:
-        """Return our client certificate and every authority in our CA file; empty where none is configured."""
+        """Return the client certificate and all certificates in the CA file, if they are configured."""
 
 
 class KeyHistory(Protocol):
-    """The versions of keys that a copy of the database, or a live member, still has.
+    """The key versions that a database copy or a live member retains.
 
-    That is every change since `compact_revision`, and the state at it. `revision` is the last one that is known here.
+    The history consists of the state at `compact_revision` and every later change up to `revision`.
     """
 
     @property
@@ -288,41 +311,43 @@ class KeyHistory(Protocol):
     def revision(self) -> int: ...
 
     def changes(self) -> Iterator[KeyVersion]:
-        """Yield every change since the compaction, the newest first. Events of Kubernetes may be left out."""
+        """Yield every change since the last compaction, newest first. Kubernetes events may be omitted."""
 
     def keys(self) -> Iterator[bytes]:
-        """Yield the keys that are alive."""
+        """Yield the keys that currently exist."""
 
     def at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
-        """Return each of these keys as it was at a revision of its own; what was not alive then is left out.
+        """Return the version of each key at its requested revision, omitting keys that did not exist then.
 
-        Raises RevisionUnavailable where that was compacted.
+        Raises RevisionUnavailable if a revision was compacted.
         """
 
 
 class DatabaseHistory(KeyHistory, Protocol):
-    """The same of a copied database, whose living records can be read in one go."""
+    """The key history of a database copy, which also supports scanning all live records."""
 
     def live(self) -> Iterator[tuple[bytes, memoryview]]:
-        """Yield each key that is alive with its record (`KeyVersion.parse`), the one that was written last first."""
+        """Yield each live key with its raw record (see `KeyVersion.parse`), most recently modified first."""
 
 
 class HistoryConnector(Protocol):
-    """Reads the last minutes of a cluster from its members."""
+    """Reads a cluster's recent, uncompacted history from its members."""
 
     @property
     def endpoints(self) -> Sequence[str]: ...
 
     def history(self, endpoint: str, *, deadline: float) -> AbstractContextManager[KeyHistory]:
-        """Lend what one member still has, as of now. `deadline` is seconds for each call.
+        """Open a member's history up to its current revision.
 
-        Raises as EtcdMember does, also inside.
+        `deadline` applies to each request. Opening and reading the history raise the same errors as `EtcdMember`.
         """
 
 
 class ReceivedChanges(NamedTuple):
-    """Complete revisions: `revisions[0]` are the events of revision `first`, and so on. `leases`: ids
-    that puts among them name."""
+    """A batch of complete, consecutive revisions from a watch.
+
+    `revisions[i]` contains the events of revision `first + i`. `leases` contains the lease IDs used by the puts.
+    """
 
     first: int
     revisions: list[list[bytes]]
@@ -335,7 +360,7 @@ class ReceivedChanges(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClusterPosition:
-    """How far a cluster had come when it was asked, through the member that sends the changes."""
+    """The cluster's revision and Raft position, as reported by the member that serves the watch."""
 
     cluster_id: int
     member_id: int
@@ -346,14 +371,15 @@ class ClusterPosition:
 
 
 class ChangeFeed(Protocol):
-    """An open watch of all keys. One thread iterates it; everything else may be called from any thread.
+    """An open watch on all keys.
 
-    Complete revisions come, in order and without a hole; a transaction is one revision with several events. A leader is
-    asked for: a member that is cut off from the others ends the watch, and never passes for a quiet one.
+    The feed yields complete revisions in order and without gaps. A transaction is one revision with several events. The
+    watch requires a leader, so a partitioned member causes an error instead of appearing idle. Only one thread may
+    iterate, but the other methods are thread-safe.
 
-    Iteration ends with an error alone: RevisionUnavailable with the reason `compacted`, `future` (the cluster has not
-    come as far: it was restored) or `missing` (a revision did not come; `context["revision"]`); Cancelled after
-    `cancel`; and those of `EtcdMember`.
+    Iteration ends only with an exception: an `EtcdMember` error, Cancelled after `cancel`, or RevisionUnavailable. The
+    reason for RevisionUnavailable is `compacted`, `future` (the cluster was restored to an earlier revision) or
+    `missing` (the revision in `context["revision"]` was skipped).
     """
 
     @property
@@ -361,28 +387,34 @@ class ChangeFeed(Protocol):
 
     @property
     def opened(self) -> ClusterPosition:
-        """How far the cluster had come before the watch was opened: revisions up to there were written before."""
+        """The cluster's position just before the watch was opened."""
 
     def __iter__(self) -> Iterator[ReceivedChanges]: ...
 
     def position(self, *, deadline: float) -> ClusterPosition:
-        """Ask how far the cluster has come, through its quorum. Once that revision was received, everything has been
-        that was written before this was called. Raises as `EtcdMember.read`."""
+        """Return the cluster's current position using a linearizable read.
+
+        Once the feed reaches that revision, it has delivered every write made before this call. Raises the same errors
+        as `EtcdMember.read`.
+        """
 
     def granted_seconds(self, lease_id: int, *, deadline: float) -> int:
-        """Return for how long a lease was granted; 0: it is gone. Raises as `EtcdMember.status`."""
+        """Return the TTL that a lease was granted with, or 0 if the lease no longer exists.
+
+        Raises the same errors as `EtcdMember.status`.
+        """
 
     def cancel(self) -> None:
-        """End the iteration, out of a wait as well. Safe to call twice."""
+        """Stop the iteration, even if it is waiting for events. Safe to call twice."""
 
 
 class ChangeFeeds(Protocol):
-    """Opens feeds, with the configured certificates and credentials."""
+    """Opens change feeds with the configured certificates and credentials."""
 
     def follow(self, endpoint: str, *, since: int | None, deadline: float) -> AbstractContextManager[ChangeFeed]:
-        """Open a feed at one member, from the revision `since` on, itself included; None: from the next one on.
+        """Open a feed that starts at revision `since`, inclusive, or at the next revision if `since` is None.
 
-        Where `since` itself was the last to be compacted, some of its events may be missing, or all. `deadline` is
-        seconds until it is open. Raises as `ChangeFeed` does, AccessDenied where the user may not read all keys, and
-        EtcdError with the reason `learner`: a learner serves no watch.
+        If `since` is the compact revision, some or all of its events may be missing. `deadline` applies only to opening
+        the feed. In addition to the errors of `ChangeFeed`, this raises AccessDenied if the user cannot read all keys,
+        and EtcdError with the reason `learner` if the member is a learner.
         """

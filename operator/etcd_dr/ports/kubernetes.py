@@ -1,24 +1,6 @@
-"""What is asked of Kubernetes: its control plane after a recovery, single objects for a person, and
-the keys of what etcd holds.
+"""Protocols for Kubernetes API servers and for the keys that encrypt Kubernetes objects at rest.
 
-Every call to an API server raises KubernetesError and its kinds.
-
-A recovery asks each server by itself, with an administrator's rights (`ApiServer`):
-- `deadline` is in seconds. Calls may be repeated.
-- ApiUnreachable has a `context["reason"]` where more is known: `dropped`, nothing answers at all, as behind a firewall;
-  `certificate`, the one that the server shows is refused.
-- A revision here is etcd's, as the API's resourceVersion has it: what came with restored data has a lower one than
-  what was written since.
-
-Objects are read, compared and brought back with the rights of a person (`ObjectServer`):
-- Bodies go out as they were stored; documents come back as JSON has them.
-- A dry run goes the whole way, admission included, and keeps nothing. It needs the same rights as the real call.
-- What is not there is None where a document is asked for.
-- ApiSlow is about this one object: the server answers others. After a write the object may be there,
-  or be changed: look.
-- ApiUnreachable without a `context["status"]`: the server is gone.
-- A server that is busy and says when to ask again is asked again. So is one that closes a connection in the middle; a
-  write that had arrived all the same is then a ResourceConflict, with `context["attempts"]`.
+Failed API calls raise KubernetesError or one of its subclasses.
 """
 
 from __future__ import annotations
@@ -32,14 +14,14 @@ from etcd_dr.domain.members.observation import KubernetesStatus
 from etcd_dr.domain.objects.resources import Resource, Resources
 
 Document = dict[str, Any]
-"""One object of the API, as JSON has it."""
+"""A Kubernetes object as parsed JSON."""
 
 
 @dataclass(frozen=True, slots=True)
 class ApiAccess:
-    """How one node's own kube-apiserver is reached: its URL, and a kubeconfig whose rights and authority count there.
+    """The URL of one node's kube-apiserver, and a kubeconfig with the credentials and CA for it.
 
-    The server that the kubeconfig itself names may be a load balancer, which any other node could answer for.
+    The kubeconfig's own server URL is not used, because it may be a load balancer that routes to other nodes.
     """
 
     url: str
@@ -48,7 +30,7 @@ class ApiAccess:
 
 @dataclass(frozen=True, slots=True)
 class Lead:
-    """The lease by which one of several processes leads. `revision`: when it was last written."""
+    """A component's leader election lease, with the revision at which it was last modified."""
 
     component: str
     holder: str
@@ -57,9 +39,10 @@ class Lead:
 
 @dataclass(frozen=True, slots=True)
 class PodTrial:
-    """How far a new pod has come. `missing`: what it still waits for, and on whom; empty: it has run, on `node`.
+    """The status of a test pod that checks whether the control plane can run workloads.
 
-    `refused`: a policy of the cluster admits no such pod, and says why; then nothing more can be tried.
+    `missing` describes what the pod is waiting for, and is empty once the pod has run on `node`. If an admission policy
+    rejects the pod, `rejection` contains the reason and the test cannot continue.
     """
 
     missing: str
@@ -68,86 +51,101 @@ class PodTrial:
 
 
 class ApiServer(Protocol):
-    """One kube-apiserver."""
+    """Administrator access to one kube-apiserver, for checking the control plane after a recovery.
+
+    - Calls are safe to repeat, and `deadline` is a timeout in seconds.
+    - If the cause of ApiUnreachable is known, `context["reason"]` is `dropped` (no response, as with a firewall) or
+      `certificate` (the server's certificate was rejected).
+    - Revisions are etcd revisions, taken from resourceVersion. Restored objects have lower revisions than later writes.
+    """
 
     def unready(self, *, deadline: float) -> tuple[str, ...]:
-        """Return the checks of /readyz that fail; empty: it is ready."""
+        """Return the failing /readyz checks, or an empty tuple if the server is ready."""
 
     def lead(self, component: str, *, deadline: float) -> Lead | None:
-        """Return who leads a component of kube-system; None where nobody does, or ever did."""
+        """Return the lease of a kube-system component, or None if the component has no leader."""
 
     def end_lead(self, lead: Lead, *, deadline: float) -> bool:
-        """Take the lead from a holder that is gone, so that the next one need not wait until it runs out.
+        """Release the lease of a stopped leader, so that its successor does not have to wait for it to expire.
 
-        False where the lease was written since it was read: then its holder lives.
+        Returns False if the lease changed after it was read, which means that its holder is alive.
         """
 
     def lacking(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        """Return what the control plane still lacks: a node that is not ready, or that the Service
-        `kubernetes` leaves out.
+        """Describe the control-plane nodes that are not ready or are missing from the `kubernetes` Service.
 
-        What a kubelet said up to the revision `since` counts no more.
+        Kubelet reports up to revision `since` are considered stale.
         """
 
     def silent_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        """Return the nodes whose kubelets have not been heard of after this revision."""
+        """Return the nodes whose kubelets have not reported after revision `since`."""
 
     def closed_webhooks(self, *, deadline: float) -> tuple[ClosedWebhook, ...]:
-        """Return the webhooks that must answer, and whose Service is not there or leads nowhere."""
+        """Return the fail-closed webhooks whose Service is missing or has no endpoints."""
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
-        """Return how ready the nodes are, and the certificate signing requests that nobody has answered."""
+        """Return the readiness of the nodes and the pending certificate signing requests."""
 
     def try_out(self, name: str, *, deadline: float) -> PodTrial:
-        """Bring a trial one step further, and return how far it is: a namespace, its account, a pod that runs once.
+        """Advance a test that runs a pod in a new namespace by one step, and return its status.
 
-        Each step is the work of another component: kube-controller-manager makes the account, kube-scheduler finds a
-        node, a kubelet runs the pod. It runs beside this server if that is possible: other kubelets may still be
-        looking for theirs. Its program is one that the control plane's nodes have already.
+        The test exercises kube-controller-manager (which creates the service account), kube-scheduler and a kubelet.
+        The pod prefers this server's node, because other kubelets may still be reconnecting. It uses an image that the
+        control-plane nodes already have.
         """
 
     def end_trial(self, name: str, *, deadline: float) -> None:
-        """Delete the trial's namespace with all that is in it; it vanishes by itself then."""
+        """Request deletion of the test pod's namespace, without waiting for it to disappear."""
 
     def close(self) -> None: ...
 
 
 class ObjectServer(Protocol):
-    """One API server. Safe from several threads at once; sixteen find a connection each."""
+    """Reads and restores Kubernetes objects with the user's credentials.
+
+    - The client is thread-safe and has connections for 16 threads.
+    - Request bodies are sent in their stored encoding, and responses are parsed JSON.
+    - A dry run includes admission and needs the same permissions as a real request, but persists nothing.
+    - ApiSlow affects only one object. A write that raises it may have been applied, so read the object to check.
+    - ApiUnreachable without `context["status"]` means that the server is down.
+    - A request is retried if a busy server specifies a delay or the connection breaks. If an earlier attempt of a write
+      was applied, the retry raises ResourceConflict with `context["attempts"]`.
+    """
 
     @property
     def cluster(self) -> str:
-        """What the person's kubeconfig calls it."""
+        """The name of the cluster in the user's kubeconfig."""
 
     def resources(self, *, afresh: bool = False) -> Resources:
-        """Return which collections there are; asked once for all threads, unless `afresh`."""
+        """Return the server's resource types. The result is cached for all threads unless `refresh` is true."""
 
     def get(self, resource: Resource, namespace: str, name: str) -> Document | None:
-        """Return an object as it is now."""
+        """Return the current object, or None if it does not exist."""
 
     def create(
         self, resource: Resource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
     ) -> Document:
-        """Create an object and return it. Raises ResourceConflict when its name is taken.
+        """Create an object and return it, or raise ResourceConflict if the name is taken.
 
-        `manager` is who has set all its fields, whatever the body says of that; empty: we are.
+        `manager` becomes the field manager of all fields, regardless of the body. It defaults to etcd-dr.
         """
 
     def replace(
         self, resource: Resource, namespace: str, name: str, body: bytes, *, dry_run: bool = False, status: bool = False
     ) -> Document:
-        """Replace an object, or only its status, and return it. Raises ResourceConflict if it was written meanwhile."""
+        """Replace an object or its status, and return the result. Raises ResourceConflict on a concurrent update."""
 
     def merge(self, resource: Resource, namespace: str, name: str, change: Mapping[str, Any]) -> Document:
-        """Change the named fields only (merge patch)."""
+        """Apply a merge patch to an object, and return the result."""
 
     def delete(self, resource: Resource, namespace: str, name: str, *, uid: str) -> None:
-        """Delete this very object. Raises ResourceMissing and ResourceConflict."""
+        """Delete an object. Raises ResourceMissing if it does not exist, or ResourceConflict if its UID differs."""
 
     def list(self, resource: Resource, namespace: str = "", *, only_metadata: bool = False) -> Iterator[Document]:
-        """Yield all objects of a collection, in one namespace or, if that is empty, in all. Raises ResourceMissing.
+        """Yield the objects in a namespace, or in all namespaces if `namespace` is empty.
 
-        However long it is, and however long its reader takes: each comes once, as it was when its part was read.
+        Each object is yielded once, in its state when its page was read, no matter how long the iteration takes. Raises
+        ResourceMissing if the resource type does not exist.
         """
 
     def close(self) -> None: ...
@@ -155,19 +153,18 @@ class ObjectServer(Protocol):
 
 class ValueKeys(Protocol):
     def open(self, key: bytes, value: bytes) -> bytes:
-        """Return the value of an etcd key in clear. One that no key opens comes back as it is."""
+        """Decrypt the value of an etcd key. A value that cannot be decrypted is returned unchanged."""
 
     def has_name_of(self, value: bytes) -> bool:
-        """Whether there is a key of the name that an encrypted value tells."""
+        """Return whether a key with the name in the encrypted value's prefix is available."""
 
 
 ReadKeys = Callable[[bytes, str], ValueKeys]
-"""Returns the keys in the content of a file, which is called so. Raises ConfigError for what is no
-EncryptionConfiguration."""
+"""Parses an EncryptionConfiguration, given its contents and file name. Raises ConfigError if it is invalid."""
 
 
 class EncryptionKey(Protocol):
-    """One key of a file. `secret` is secret: it is compared in memory, and goes nowhere."""
+    """A key from an EncryptionConfiguration. `secret` is only compared in memory and must never be logged or stored."""
 
     @property
     def provider(self) -> str: ...
@@ -181,5 +178,7 @@ class EncryptionKey(Protocol):
 
 class ListKeys(Protocol):
     def __call__(self, body: bytes, *, subject: str) -> Sequence[EncryptionKey]:
-        """Return the keys of a file, the one that encrypts first. Raises ConfigError for what is no
-        EncryptionConfiguration."""
+        """Return the keys in an EncryptionConfiguration, starting with the key that encrypts new values.
+
+        Raises ConfigError if the file is invalid.
+        """

@@ -1,19 +1,11 @@
-"""What a machine gives: files and directories, etcd's own programs, and what is made with them.
+"""Protocols for local files, scratch space and recovery journals.
 
-Files:
-- Everything is readable by its owner only: these are databases in clear.
-- What is scratch is removed when its context is left, whatever happened. What a killed process left behind is removed
-  by `sweep`, and never what is still in use.
-- A journal is only ever added to. Writing the very same thing again is success: an answer may have been lost.
-- Lower-level errors are translated: LocalStorageFull (no space, a quota, a file size limit) with the directory as
-  `subject` and the numbers in `context`, FileUnreadable for the rest.
-
-Programs:
-- The version is what a program reports, never what a file or directory is called.
-- Looking again finds what was installed meanwhile; an answer costs one short run of each program that changed.
-- etcd-dr itself, packed with all of them, is for a machine that has neither Python nor etcd's programs nor a network.
-- An etcd on the copy of a member has that member's id and knows its peers, and must never meet them:
-  it is cut off from everything.
+- Files are readable only by their owner, because they can contain unencrypted databases.
+- Scratch files are always removed when their context exits. `sweep` removes the leftovers of killed processes, but
+  never files that are in use.
+- Journals are append-only. Repeating an identical write succeeds, because the first response may have been lost.
+- A full disk, a quota or a file size limit raises LocalStorageFull, with the directory as `subject` and the sizes in
+  `context`. Other failures raise FileUnreadable.
 """
 
 from __future__ import annotations
@@ -33,7 +25,7 @@ from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
 
-if TYPE_CHECKING:  # most commands make files and know nothing of recoveries and kits
+if TYPE_CHECKING:  # Most commands use files without loading the recovery and kit models.
     from etcd_dr.domain.readiness.kit import KitArchive
     from etcd_dr.domain.recovery.journal import JournalEntry
     from etcd_dr.domain.recovery.plan import Plan
@@ -42,63 +34,65 @@ ProgramName = Literal["etcd", "etcdctl", "etcdutl"]
 
 
 class ScratchFile(Protocol):
-    """A file that one thread appends to while another one may read what is there already."""
+    """A temporary file that one thread can read while another thread appends to it."""
 
     @property
     def path(self) -> Path:
-        """Where the file can be opened for reading as long as the context is not left."""
+        """A path at which the file can be opened for reading until its context exits."""
 
-    def append(self, data: bytes | bytearray | memoryview) -> None:
-        """Append all of the bytes."""
+    def append(self, data: bytes | bytearray | memoryview) -> None: ...
 
     def read_at(self, offset: int, count_bytes: int) -> bytes:
-        """Return up to `count_bytes` from `offset`; fewer only at the end of what was appended."""
+        """Return `count_bytes` bytes from `offset`, or fewer at the current end of the file."""
 
 
 class ScratchSpace(Protocol):
-    """Where the scratch copies are that proofs are made on."""
+    """Temporary storage for the database copies that are used to verify snapshots."""
 
     @property
     def place(self) -> str:
-        """Where it is, for a person."""
+        """A human-readable description of the location."""
 
     def create(self, *, expected_bytes: int) -> AbstractContextManager[ScratchFile]:
-        """Make an empty file. Raises LocalStorageFull at once where `expected_bytes` and a margin do not fit."""
+        """Create an empty file. Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin."""
 
     def sweep(self) -> tuple[str, ...]:
-        """Remove what killed processes left behind and return the names. Safe at any time, beside other processes."""
+        """Remove the files left by killed processes, and return their names. Safe while other processes run."""
 
 
 class PartFile(Protocol):
-    """A file in the making, invisible under its name until `commit`. Exactly one of `commit` and `abort` ends it."""
+    """A file that appears at its destination only when it is committed. Finish it with either `commit` or `abort`."""
 
     @property
     def path(self) -> Path:
-        """Where it is while it is written: what is there can be read and changed until `commit`."""
+        """The temporary path, at which the file can be read and modified until `commit`."""
 
     def write(self, data: bytes | bytearray | memoryview) -> None: ...
 
     def flush_ahead(self) -> None:
-        """Let the disk begin with what is there, and do not wait: `commit` has less to wait for."""
+        """Start flushing to disk in the background, so that `commit` finishes sooner."""
 
     def commit(self) -> Path:
-        """Flush to the disk, give the file its name and return it."""
+        """Flush the file to disk, move it to its destination and return that path."""
 
     def abort(self) -> None:
-        """Remove what was written. Safe to call twice and after a failed `commit`."""
+        """Remove the partial file. Safe to call twice and after a failed `commit`."""
 
 
 class FileSink(Protocol):
     def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> PartFile:
-        """Begin a file beside its destination. Raises FileExists where that exists and `overwrite` is not asked for,
-        UsageError where its directory is missing, LocalStorageFull at once where `expected_bytes` do not fit."""
+        """Create a partial file next to its destination.
+
+        Raises FileExists if the destination exists and `overwrite` is false, UsageError if the directory is missing,
+        and LocalStorageFull if there is no space for `expected_bytes`.
+        """
 
 
 @contextmanager
 def whole_file(
     files: FileSink, destination: Path, *, overwrite: bool = False, expected_bytes: int = 0
 ) -> Iterator[PartFile]:
-    """Yield a file that appears under its name when the block ends well, and leaves nothing when it does not."""
+    """Yield a file that is committed if the block succeeds and removed if it fails."""
     part = files.begin_file(destination, overwrite=overwrite, expected_bytes=expected_bytes)
     try:
         yield part
@@ -109,7 +103,7 @@ def whole_file(
 
 
 def check_new_directory(directory: Path) -> None:
-    """Raise UsageError where it has anything in it already, or nothing to stand in."""
+    """Raise UsageError unless the path is an empty directory or a new path in an existing directory."""
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageError(
             "the destination already exists and is not an empty directory",
@@ -125,25 +119,28 @@ def check_new_directory(directory: Path) -> None:
 
 
 class ScratchDirectories(Protocol):
-    """Directories for work that leaves nothing behind, such as a drill."""
+    """Provides temporary directories for operations such as drills."""
 
     def open(self, *, expected_bytes: int) -> AbstractContextManager[Path]:
-        """Lend a new directory. Raises LocalStorageFull at once where `expected_bytes` and a margin do not fit, and
-        when a write of its user finds no room."""
+        """Create a directory that is removed when the context exits.
+
+        Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin, or if the disk fills up inside
+        the context.
+        """
 
     def add_file(self, directory: Path, file: Path) -> Path:
-        """Give a file a second name in such a directory, or copy it where that cannot be, and return the new path.
+        """Hard-link a file into a scratch directory, or copy it if linking fails, and return the new path.
 
-        It outlives the first name. Raises as `open`.
+        The new path remains valid after the original is removed. Raises the same errors as `open`.
         """
 
     def sweep(self) -> tuple[str, ...]:
-        """Remove what killed processes left behind and return the names. Safe beside other processes."""
+        """Remove the directories left by killed processes, and return their names. Safe while other processes run."""
 
 
 @dataclass(frozen=True, slots=True)
 class GatheredFiles:
-    """What a source gave, and what it could not."""
+    """The companion files that were collected from a source, and the files that could not be collected."""
 
     files: tuple[CompanionFile, ...] = ()
     missing: tuple[MissingCompanion, ...] = ()
@@ -154,102 +151,105 @@ class GatheredFiles:
 
 
 class CompanionSource(Protocol):
-    """Where companions come from: this machine's files, the nodes of a control plane, a machine API."""
+    """A source of companion files, such as the local machine, the control-plane nodes or the Talos API."""
 
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        """Return the files of this source, named as `companion_name` has it; nothing is changed where they are read.
+        """Collect the files without modifying the source, and name them with `companion_name`.
 
-        What cannot be read, or exceeds the limits, is in `missing` with its reason; only Cancelled is raised. What has
-        to be opened for it is closed before this returns.
+        Files that are unreadable or exceed the limits are listed in `missing` with a reason, so only Cancelled is
+        raised. All connections are closed before this returns.
         """
 
 
 class JournalStore(Protocol):
-    """The journals of one cluster's recoveries in one place. Safe from several threads."""
+    """Thread-safe storage for the recovery journals of one cluster."""
 
     @property
     def place(self) -> str:
-        """Where it is, for a person."""
+        """A human-readable description of the location."""
 
     @property
     def lag(self) -> int:
-        """How many entries that were appended are not in the mirror yet; 0 where there is no mirror."""
+        """The number of appended entries that have not been mirrored yet, or 0 if there is no mirror."""
 
     def create(self, plan: Plan) -> None:
-        """Store the plan under its recovery id. The same plan again is success; another one is Busy."""
+        """Store a plan idempotently. Raises Busy if a different plan has the same recovery ID."""
 
     def append(self, entry: JournalEntry) -> None:
-        """Store one entry, durably, before returning. The same entry again is success; another one under its number
-        is Busy."""
+        """Store an entry durably and idempotently. Raises Busy if a different entry has the same number."""
 
     def plan(self, recovery_id: str) -> Plan | None:
-        """Return the plan, None where there is none. Raises JournalDamaged."""
+        """Return the plan, or None if it does not exist. Raises JournalDamaged if it is invalid."""
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
-        """Return the entries in order of number. Raises JournalDamaged where one is missing or does not parse."""
+        """Return the entries, sorted by number. Raises JournalDamaged if an entry is missing or invalid."""
 
     def recovery_ids(self) -> Sequence[str]:
-        """Return the ids of all recoveries here, in order: they begin with the time of their plan."""
+        """Return the sorted recovery IDs.
+
+        The order is chronological, because an ID starts with the time of its plan.
+        """
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
-        """Store a report beside the journal (`report.md`, `report.json`), replacing an earlier one."""
+        """Store or replace a report, such as `report.md` or `report.json`, next to the journal."""
 
 
 class WorkPlace(Protocol):
+    """The local working directory of one recovery."""
+
     @property
     def directory(self) -> Path: ...
 
     def fetching(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
-        """Lend a sink for one file that can be fetched again: it may be damaged after a power cut, so compare its
-        digest first.
+        """Open a sink for one file that can be downloaded again.
 
-        The early copies get as much of it as they can until the context is left, for `RestoreOrder.early_copies`.
+        The file may be corrupt after a power failure, so check its digest before reusing it. Until the context exits,
+        the data is also copied to `early_copies` on a best-effort basis (see `MemberRestoreRequest`).
         """
 
     def path(self, *names: str) -> Path:
-        """Return a path inside, its directory made (mode 0700)."""
+        """Return a path in the workspace, creating its parent directory with mode 0700."""
 
     def free_bytes(self) -> int:
-        """Return the free space there."""
+        """Return the free space on the workspace's file system."""
 
     def digest(self, path: Path) -> Digest | None:
-        """Return the digest of a file, None where there is none."""
+        """Return the digest of a file, or None if the file does not exist."""
 
     def is_same(self, path: Path, other: Path) -> bool:
-        """Whether two files hold the same bytes; False where one is missing."""
+        """Return whether both files exist and have the same contents."""
 
     def size_bytes(self, path: Path) -> int | None:
-        """Return the size of a file, None where there is none."""
+        """Return the size of a file, or None if the file does not exist."""
 
     def append(self, path: Path, body: bytes) -> None:
-        """Append bytes to a file that is there."""
+        """Append bytes to an existing file."""
 
     def replace(self, path: Path, body: bytes, *, at: int, size_bytes: int) -> None:
-        """Put bytes in the place of others, from the byte `at` on, in a file that is there, and let
-        it end at a size."""
+        """Write `body` at offset `at` in an existing file, and set the file's size to `size_bytes`."""
 
     def read_head(self, path: Path, *, limit_bytes: int) -> bytes:
         """Return the first bytes of a file."""
 
     def names(self, path: Path) -> tuple[str, ...]:
-        """Return what a directory holds, in order of name; empty where there is none."""
+        """Return the sorted names in a directory, or an empty tuple if it does not exist."""
 
     def discard(self, path: Path) -> None:
-        """Remove a file or a directory of ours with all that is in it; missing is success."""
+        """Remove a file or directory tree from the workspace if it exists."""
 
 
 class WorkPlaces(Protocol):
     @property
     def place(self) -> str:
-        """Where they are, for a person."""
+        """A human-readable description of the location."""
 
     def hold(self, recovery_id: str) -> AbstractContextManager[WorkPlace]:
-        """Lend the place of one recovery. Raises Busy while another process of this machine holds it."""
+        """Open and lock a recovery's workspace. Raises Busy if another local process has locked it."""
 
 
 @dataclass(frozen=True, slots=True)
 class EtcdProgram:
-    """One program that ran here and reported its version."""
+    """An installed etcd binary with the version that it reports. The version is never inferred from its path."""
 
     name: ProgramName
     path: Path
@@ -259,29 +259,32 @@ class EtcdProgram:
 class EtcdPrograms(Protocol):
     @property
     def places(self) -> Sequence[str]:
-        """The places that are searched, for a person, in order."""
+        """Human-readable descriptions of the searched locations, in search order."""
 
     def find(self, name: ProgramName) -> tuple[EtcdProgram, ...]:
-        """Return every one of that name, oldest version first, the first place's of two with the same version."""
+        """Return the installed versions of a program, oldest first. For duplicates, the first location wins.
+
+        Each call searches again, but runs only new or changed binaries to get their versions.
+        """
 
 
 def find_restore_tools(programs: EtcdPrograms) -> tuple[EtcdProgram, ...]:
-    """Return every program that restores: etcdctl did before 3.5, where etcdutl took over."""
+    """Return the programs that can restore a snapshot: etcdctl before 3.5, and etcdutl."""
     older = [program for program in programs.find("etcdctl") if not program.version.has_etcdutl]
     return (*older, *programs.find("etcdutl"))
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreOrder:
-    """One data directory to make. Names and URLs as etcd's flags have them.
+    """The parameters for restoring one member's data directory. Names and URLs match etcd's flags.
 
-    `bump_revision` 0: none; otherwise it goes with --mark-compacted. `skip_hash_check` is for a file whose
-    content was proven otherwise, with a trailer or without.
+    A nonzero `bump_revision` implies --mark-compacted. Use `skip_hash_check` for a file that was already verified,
+    whether or not it has a checksum trailer.
 
-    `database` is what the same order made for another member of this new cluster: all of them begin with equal ones.
-    This member then gets it too, and only its log is made by the tool, which is much faster. With `may_link` it may be
-    the very same file under a second name: nothing may write into either from then on. `early_copies` are files that
-    may hold most of it already: one of those that are there is used up.
+    All members of a new cluster start with identical databases. If `database` is the file restored for another member,
+    it is reused and the tool creates only the WAL, which is much faster. `may_link` allows a hard link to that file,
+    after which neither path may be modified. `early_copies` lists files that may already contain most of the database.
+    If any of them exist, one is consumed.
     """
 
     source: Path
@@ -298,28 +301,28 @@ class RestoreOrder:
 
 
 class Restorer(Protocol):
-    """The official tool that makes a member's data directory from a snapshot: etcdutl, or etcdctl before 3.5."""
+    """Restores a member's data directory from a snapshot with etcdutl, or with etcdctl before 3.5."""
 
     def version_for(self, server: EtcdVersion | None, *, must_bump: bool = False) -> EtcdVersion:
-        """Return the version of the tool that would be used for this server (None: unknown; then the newest).
+        """Return the version of the restore tool for a server version, or the newest version if `server` is None.
 
-        Raises ToolMissing where no tool of the server's minor is at hand (restore tool, server and snapshot belong
-        together: etcd #13070), or with `must_bump` none of them can raise the revision (3.4.27, 3.5.10, 3.6 can); its
-        message names what was found and where it was looked for.
+        The tool must have the server's minor version (etcd #13070). With `must_bump`, it must also support revision
+        bumps, which were added in 3.4.27, 3.5.10 and 3.6. If no tool qualifies, this raises ToolMissing, which lists
+        the available tools and the searched locations.
         """
 
     def restore(self, order: RestoreOrder, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
-        """Make the data directory; it appears under its name only when it is whole, with mode 0700.
+        """Create the data directory atomically with mode 0700, without modifying the source.
 
-        The remains of an earlier call for it are removed first; a directory under its name that is not empty is
-        refused (UsageError). The source is opened for reading only. Raises ToolMissing, SnapshotDamaged (the tool
-        refuses the file), FileUnreadable, LocalStorageFull, Cancelled, ToolFailed.
+        Leftovers from an earlier attempt are removed first. Raises UsageError if the destination is not empty, and
+        SnapshotDamaged if the tool rejects the file. Can also raise ToolMissing, ToolFailed, FileUnreadable,
+        LocalStorageFull or Cancelled.
         """
 
 
 @dataclass(frozen=True, slots=True)
 class RunningMember:
-    """Connections to the member; they are closed, and its process ended, when the context is left."""
+    """Connections to a temporary member. They are closed, and the member is stopped, when its context exits."""
 
     member: EtcdMember
     admin: EtcdAdmin
@@ -327,56 +330,60 @@ class RunningMember:
 
 
 class MemberHost(Protocol):
-    """Starts a single member on a restored data directory, on loopback and without peers: what a drill needs."""
+    """Runs a single-member etcd on loopback from a restored data directory, for drills."""
 
     def version_for(self, server: EtcdVersion | None) -> EtcdVersion:
-        """Return the version of etcd that would be started. Raises ToolMissing."""
+        """Return the etcd version that would be started, or raise ToolMissing if no suitable version is installed."""
 
     @property
     def peer_url(self) -> str:
-        """The peer URL to restore with; nothing ever listens on it for others."""
+        """The peer URL to use for the restore. Other members can never connect to it."""
 
     def run(
         self, data_dir: Path, *, name: str, server: EtcdVersion | None, cancellation: Cancellation, deadline: float
     ) -> AbstractContextManager[RunningMember]:
-        """Start etcd on the directory, with mutual TLS of its own, and lend it once it serves.
+        """Start etcd with its own mutual TLS certificates, and yield the member once it serves requests.
 
-        The process cannot outlive this one. Raises ToolMissing, MemberUnreachable and MemberTimeout with the end of
-        its log, Cancelled.
+        etcd cannot outlive the current process. If it fails to start, MemberUnreachable or MemberTimeout includes the
+        end of its log. Can also raise ToolMissing or Cancelled.
         """
 
 
 class PackedProgram(Protocol):
-    """The program as it can be put into a kit."""
+    """A self-contained etcd-dr for a break-glass kit. It runs without Python, etcd or network access on the host."""
 
     @property
     def archive(self) -> KitArchive: ...
 
     def pack(self, write: Callable[[bytes], object]) -> None:
-        """Write the archive, compressed with gzip: every machine can unpack that. Raises
-        FileUnreadable, and what `write` raises."""
+        """Stream the archive to `write`, compressed with gzip so that any machine can extract it.
+
+        Raises FileUnreadable if a file cannot be read. Exceptions from `write` propagate.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class StartedProgram:
-    """What an archive turned out to be. `restorer` works with etcd's programs in it."""
+    """The version of an extracted etcd-dr archive, and a restorer that uses its bundled etcd tools."""
 
     version: str
     restorer: Restorer
 
 
 StartProgram = Callable[[Path, "KitArchive"], AbstractContextManager[StartedProgram]]
-"""Unpacks an archive, starts it, and leaves nothing behind.
+"""Extracts an etcd-dr archive temporarily and checks that the program runs.
 
-Raises LocalStorageFull where it does not fit, FileUnreadable where it is damaged, and ToolFailed
-where it does not start here.
+Raises LocalStorageFull if there is not enough space, FileUnreadable if the archive is damaged, and ToolFailed if the
+program does not start on this machine.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class StartProgress:
-    """How far a start is. `applied` of `committed` entries of its log; `cluster_version` is empty
-    until etcd knows it."""
+    """The progress of a starting member in applying its committed Raft entries.
+
+    `cluster_version` is empty until etcd has determined it.
+    """
 
     applied: int
     committed: int
@@ -387,26 +394,29 @@ class StartProgress:
 class IsolatedMember(Protocol):
     @property
     def replaced(self) -> Sequence[str]:
-        """The settings that are not the node's own here."""
+        """The node's settings that were overridden for the isolated run."""
 
     def progress(self) -> StartProgress | None:
-        """Return how far it is; None: it does not tell yet."""
+        """Return the startup progress, or None if the member does not report it yet."""
 
     @property
     def ended_with(self) -> int | None:
-        """The status that it ended with, negative for a signal; None while it runs. Raises ToolFailed and
-        LocalStorageFull where this machine ended it: that says nothing of the release."""
+        """The exit status, which is negative for a signal, or None while the process is running.
+
+        Raises ToolFailed or LocalStorageFull if the local machine, rather than the etcd release, caused the exit.
+        """
 
     def log(self) -> Sequence[str]:
-        """Return what it has logged."""
+        """Return the member's log lines."""
 
 
 class IsolatedHost(Protocol):
     def run(
         self, program: Path, data_dir: Path, settings: WrittenSettings, *, forces: bool
     ) -> AbstractContextManager[IsolatedMember]:
-        """Start a program on a data directory with a node's settings, in a network of its own without any way out.
+        """Start etcd on a copy of a member's data, with the node's settings, in an isolated network namespace.
 
-        `forces`: as the only member of its cluster. It ends with the context, and with this process. Where this machine
-        gives no such network nothing is started, and `ended_with` raises.
+        The copy has the real member's ID and peer list, so it must never reach those peers. If no namespace can be
+        created, etcd is not started and `exit_status` raises an error. `force_new_cluster` makes the copy the only
+        member of its cluster. etcd stops when the context or the current process exits.
         """

@@ -1,26 +1,12 @@
-"""Where snapshots are stored: objects under flat keys, who vouches for the small ones, and the
-envelope around the large ones.
+"""Protocols for the object stores that contain snapshots.
 
-A store:
-- Keys are relative to its root, use `/`, and never begin with one. The store adds nothing to them.
-- Reads after a successful write see it (S3 has been strongly consistent since 2020; a directory is).
-- An object is visible whole or not at all. An upload that was aborted, or whose process died, is never visible.
-- Every lower-level error is translated, also inside iteration: StoreUnreachable, StoreDenied, StoreMisconfigured,
-  StoreFull, ObjectMissing, ObjectExists, ObjectLocked, or StoreError. `subject` is `url(key)`.
-- Adapters retry transient failures themselves, bounded; what they raise is final for this call.
-
-Signatures of records (domain/signatures.py):
-- `place` is where a record lies, from the cluster's name on (`ClusterLayout.place`): a signature holds for one place.
-- Keys in files are read once.
-
-The envelope (compress, then encrypt; and back):
-- Both directions are pull-from-reader, push-to-writer in one call and one pass, with memory that does not depend on
-  the size: that is the shape of the age library, and it needs no thread and no pipe.
-- Pieces pushed to `write` have at most some MiB; their borders mean nothing.
-- What `chunks` or `write` raise passes through unchanged, whatever library stands in between; so does an exception of
-  a signal handler (KeyboardInterrupt among them).
-
-All of them may be called from several threads at once; one Upload belongs to one thread.
+- Keys are relative to the store's root, use `/` as the separator and have no leading slash. The store adds no prefix.
+- Stores have read-after-write consistency, which S3 has provided since 2020.
+- Writes are atomic. An aborted or interrupted upload is never visible.
+- All failures, including those during iteration, raise StoreUnreachable, StoreDenied, StoreMisconfigured, StoreFull,
+  ObjectMissing, ObjectExists, ObjectLocked or StoreError, with `url(key)` as `subject`.
+- Adapters retry transient failures a limited number of times before they raise an error.
+- Stores are thread-safe, but each `Upload` belongs to one thread.
 """
 
 from __future__ import annotations
@@ -46,7 +32,11 @@ Write = Callable[[bytes], object]
 
 
 class StoreEntry(NamedTuple):
-    """`locked_until` is the Object Lock retention, where the store shows it; `modified_at` is aware UTC."""
+    """The metadata of a stored object.
+
+    `modified_at` is an aware UTC datetime. `locked_until` is the end of the Object Lock retention, if the store reports
+    it.
+    """
 
     key: str
     size_bytes: int
@@ -56,7 +46,7 @@ class StoreEntry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class UnfinishedUpload:
-    """An upload that was begun and neither committed nor aborted. `token` is the store's own id for it."""
+    """An upload that was started but neither committed nor aborted. `token` is the store's upload ID."""
 
     key: str
     token: str
@@ -65,10 +55,10 @@ class UnfinishedUpload:
 
 @dataclass(frozen=True, slots=True)
 class StoreGuarantees:
-    """What this store really does, found by probing once, never assumed.
+    """The capabilities of a store, as determined by probing it.
 
-    `put_if_absent`: two writers of one key have exactly one winner. `detail` says for a person what was seen.
-    `can_write` False: these credentials only read.
+    `put_if_absent` means that exactly one of several concurrent writers can create a key. `detail` is a human-readable
+    summary of the probe. `can_write` is false for read-only credentials.
     """
 
     put_if_absent: bool
@@ -79,7 +69,10 @@ class StoreGuarantees:
 
 @dataclass(frozen=True, slots=True)
 class PresignedUrl:
-    """Lets whoever has it read one object for a while. `ca_bundle` (PEM) is for its server; empty: the system's."""
+    """A URL that grants temporary read access to one object.
+
+    `ca_bundle` contains the server's CA certificates in PEM format. If it is empty, the system's bundle is used.
+    """
 
     url: str = field(repr=False)
     ca_bundle: str = field(default="", repr=False)
@@ -87,9 +80,10 @@ class PresignedUrl:
 
 @dataclass(frozen=True, slots=True)
 class Download:
-    """All that another machine needs to fetch one snapshot in clear, and nothing that leads to another one.
+    """The information that another machine needs to download and decrypt one snapshot, without access to any other.
 
-    `file_key` is empty where it is not encrypted. `stages` are undone after that, which leaves `size_bytes`.
+    `file_key` is empty for an unencrypted snapshot. `stages` are decoded after decryption, and `size_bytes` is the size
+    of the result.
     """
 
     presigned: PresignedUrl
@@ -99,72 +93,85 @@ class Download:
 
 
 class Upload(Protocol):
-    """One object in the making. Exactly one of `commit` and `abort` ends it; `abort` is safe after a failed `commit`
-    and safe to call twice. Memory is bounded whatever the size."""
+    """A streaming upload of one object, with bounded memory use.
+
+    Finish it with either `commit` or `abort`. `abort` is safe to call twice and after a failed `commit`.
+    """
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Append bytes; the buffer may be reused by the caller afterwards. Blocks when the store is slower."""
+        """Append bytes, blocking if the store cannot keep up. The caller can reuse the buffer afterward."""
 
     def commit(self) -> StoreEntry:
-        """Make the object visible, replacing nothing: raises ObjectExists where the store can tell that the key is
-        taken (snapshot keys are unique, so this is a bug or an attack, never routine)."""
+        """Make the object visible.
+
+        Raises ObjectExists if the store detects that the key is taken. Snapshot keys are unique, so this indicates a
+        bug or an attack.
+        """
 
     def abort(self) -> None:
-        """Discard everything. Never raises for a store that is gone: the sweep finds what is left."""
+        """Discard the upload. If the store is unreachable, no error is raised and a later sweep removes the parts."""
 
 
 class ObjectStore(Protocol):
     signatures: Signatures
-    """How small records are signed here, and whose signatures count; `NO_SIGNATURES` unless whoever
-    opened the store says it."""
+    """Signs and verifies the records in this store. Defaults to `NO_SIGNATURES`."""
 
     def url(self, key: str = "") -> str:
-        """Return what a person would call this object or the store itself: `s3://bucket/key`, `file:///dir/key`."""
+        """Return the display URL of an object or of the store, such as `s3://bucket/key` or `file:///dir/key`."""
 
     def guarantees(self) -> StoreGuarantees:
-        """Return what the store guarantees; probed on first use below `.etcd-dr-probe/`, then remembered."""
+        """Return the store's capabilities. They are probed under `.etcd-dr-probe/` on first use and then cached."""
 
     def advice(self) -> str:
-        """Return what should be set on the store itself, for a person; empty where nothing is known to be wrong, or
-        where these credentials may not ask."""
+        """Return a recommendation for the store's own settings.
+
+        The result is empty if no problem is known or the credentials cannot read the settings.
+        """
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
-        """Write a small object whole. With `if_absent`, ObjectExists when the key is taken: atomically where
-        `guarantees().put_if_absent`, otherwise by looking first, which a racing writer can slip through."""
+        """Write a small object.
+
+        With `if_absent`, ObjectExists is raised if the key is taken. That check is atomic only if
+        `guarantees().put_if_absent` is true.
+        """
 
     def check_writable(self, key: str) -> None:
         """Raise the StoreError that an upload to `key` would raise now. Creates no object, and caches no result."""
 
     def begin_upload(self, key: str) -> Upload:
-        """Begin a large object of unknown size."""
+        """Start uploading a large object of unknown size."""
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        """Return a small object whole. Raises StoreError when it is larger than `limit_bytes` (unread)."""
+        """Return the contents of a small object. Raises StoreError without reading it if it exceeds `limit_bytes`."""
 
     def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
-        """Open an object as an iterator of chunks (up to 1 MiB each). A connection that breaks is resumed or raises
-        StoreUnreachable; a short object is never passed off as whole."""
+        """Open an object as an iterator of chunks of up to 1 MiB.
+
+        A broken connection is resumed or raises StoreUnreachable, so the data is never silently truncated.
+        """
 
     def head(self, key: str) -> StoreEntry:
-        """Return what is known of one object, retention included. Raises ObjectMissing."""
+        """Return an object's metadata, including its retention, or raise ObjectMissing."""
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
-        """Return a URL that reads this object without credentials. Raises StoreError where the store has no such."""
+        """Return a URL for reading the object without credentials, or raise StoreError if that is unsupported."""
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        """Yield the objects below `prefix` in order of key, paging as needed. `on_omitted` is as in ReadableStore."""
+        """Yield all objects under `prefix` in key order. For `on_omitted`, see `ReadableStore.list`."""
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        """Yield the names (no slashes) directly below `prefix`, which ends with `/`, that have objects below them."""
+        """Yield the names, without slashes, of the non-empty folders directly under `prefix`, which must end with
+        `/`.
+        """
 
     def delete(self, key: str) -> None:
-        """Remove one object; missing is success. Raises ObjectLocked when retention or a legal hold forbids it."""
+        """Delete an object if it exists. Raises ObjectLocked if retention or a legal hold protects it."""
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        """Yield uploads below `prefix` that were begun and not ended, by anyone."""
+        """Yield the unfinished uploads under `prefix`, including those of other clients."""
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
-        """Discard one of them; already gone is success."""
+        """Discard an unfinished upload if it still exists."""
 
     def close(self) -> None:
         """Release connections. Safe to call twice."""
@@ -194,8 +201,7 @@ class BucketStore(Protocol):
 
 
 class ReadableStore(Protocol):
-    """What is asked of a store that belongs to another tool: the rights to list and to get are
-    enough, and nothing here can write."""
+    """Read-only access to another tool's store, which requires only list and get permissions."""
 
     def url(self, key: str = "") -> str: ...
 
@@ -213,7 +219,11 @@ class ReadableStore(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class JudgedObject:
-    """Whether a trusted signer signed an object of this size and age, and which others it names."""
+    """The cached result of checking whether an object has a trusted signature.
+
+    The result is valid while the object's size and modification time are unchanged. `names` lists the other objects
+    that it refers to.
+    """
 
     size_bytes: int
     modified_at: datetime
@@ -225,48 +235,61 @@ class JudgedObject:
 
 
 class Signatures(Protocol):
+    """Signs and verifies stored records (see `domain/signatures.py`).
+
+    A signature is valid only for one `record_path`, which starts at the cluster name. Key files are read once. All
+    methods are thread-safe.
+    """
+
     @property
     def are_asked_for(self) -> bool:
-        """Whether signers are trusted by name. False: `judge` always says that nobody is asked."""
+        """Whether trusted signers are configured. If not, `verify` reports that no signature is required."""
 
     @property
     def judged(self) -> dict[str, JudgedObject]:
-        """What was found of objects that are not to change, by URL (workflows/changes/read.py). It holds for as long as
-        the same signers are trusted."""
+        """Cached signature checks of immutable objects, keyed by URL.
+
+        The entries remain valid as long as the trusted signers do not change.
+        """
 
     @property
     def own_key(self) -> str:
-        """The public key that `sign` signs with, as text; empty: there is none, and records stay unsigned."""
+        """The public key of the signing key, or an empty string if records are not signed."""
 
     def try_out(self) -> None:
-        """Raise what `sign` would raise, before any work is done for it. May ask a person for a
-        passphrase, never for a touch."""
+        """Raise any error that `sign` would raise, so that a command can fail early.
+
+        This may prompt for a passphrase, but never requires touching a hardware token.
+        """
 
     def sign(self, record: bytes, *, place: str) -> bytes:
-        """Return the record with our signature in it; as it is where there is no key.
+        """Return the record with an embedded signature, or unchanged if there is no signing key.
 
-        Raises FileUnreadable, ToolMissing, ToolFailed (a key in hardware or an agent that did not sign).
+        Raises ToolFailed if a hardware token or an SSH agent fails to sign. Can also raise FileUnreadable or
+        ToolMissing.
         """
 
     def judge(self, record: SignedRecord, *, place: str) -> Vouching:
-        """Return who vouches for a record. Never raises for what it holds."""
+        """Check a record's signature against the trusted signers. Malformed records never cause an exception."""
 
     def trusts(self, key: str) -> Vouching | None:
-        """Return what it means that a record was signed by this public key; None: it is not trusted, or empty."""
+        """Return the check result for a record signed by this public key, or None if the key is untrusted or empty."""
 
     def known_key(self, record: SignedRecord, *, place: str) -> str:
-        """Return the public key that signed a record, where it is our own or a trusted one; else empty.
+        """Return the public key that signed a record if it is the local key or a trusted key, or else an empty string.
 
-        For what our own signature is going to repeat. Unlike `judge`, it believes nobody where no signer is named.
+        Use this before signing data that is derived from the record. Unlike `verify`, it does not accept arbitrary
+        records when no signers are configured.
         """
 
     def sign_file(self, body: bytes, *, purpose: str) -> str:
-        """Return a detached signature, as `ssh-keygen -Y sign -n PURPOSE` writes it. Raises
-        ConfigError where there is no key, and as `sign`."""
+        """Return a detached signature in the format of `ssh-keygen -Y sign -n PURPOSE`.
+
+        Raises ConfigError if there is no signing key, in addition to the errors of `sign`.
+        """
 
 
 def no_signing_key() -> ConfigError:
-    """Return the error for what cannot be done without a signature."""
     return ConfigError(
         "no signing key is configured",
         subject="trust.signing_key",
@@ -275,28 +298,28 @@ def no_signing_key() -> ConfigError:
 
 
 class NoSignatures:
-    """Signs nothing and trusts anybody: where nothing is configured."""
+    """The default `Signatures` implementation, which signs nothing and accepts every record."""
 
     are_asked_for = False
-    judged: dict[str, JudgedObject] = {}  # noqa: RUF012 - nothing is judged
+    judged: dict[str, JudgedObject] = {}  # noqa: RUF012 - The cache stays empty.
     own_key = ""
 
     def try_out(self) -> None:
-        """There is nothing to try."""
+        pass
 
-    def sign(self, record: bytes, *, place: str) -> bytes:  # noqa: ARG002 - as the contract has it
+    def sign(self, record: bytes, *, place: str) -> bytes:  # noqa: ARG002
         return record
 
-    def judge(self, record: SignedRecord, *, place: str) -> Vouching:  # noqa: ARG002 - likewise
+    def judge(self, record: SignedRecord, *, place: str) -> Vouching:  # noqa: ARG002
         return NOT_ASKED
 
-    def trusts(self, key: str) -> Vouching | None:  # noqa: ARG002 - likewise
+    def trusts(self, key: str) -> Vouching | None:  # noqa: ARG002
         return NOT_ASKED
 
-    def known_key(self, record: SignedRecord, *, place: str) -> str:  # noqa: ARG002 - likewise
+    def known_key(self, record: SignedRecord, *, place: str) -> str:  # noqa: ARG002
         return ""
 
-    def sign_file(self, body: bytes, *, purpose: str) -> str:  # noqa: ARG002 - likewise
+    def sign_file(self, body: bytes, *, purpose: str) -> str:  # noqa: ARG002
         raise no_signing_key()
 
 
@@ -304,23 +327,34 @@ NO_SIGNATURES = NoSignatures()
 
 
 class Encoder(Protocol):
+    """Compresses and then encrypts a stream.
+
+    - Each call makes one pass from `chunks` to `write` in constant memory. This matches the API of the age library, so
+      it needs no thread or pipe.
+    - Output chunks are at most a few MiB, and their boundaries are arbitrary.
+    - Exceptions from `chunks`, `write` or a signal handler, including KeyboardInterrupt, propagate unchanged.
+    - All methods are thread-safe.
+    """
+
     @property
     def stages(self) -> tuple[StageFacts, ...]:
-        """What `encode` applies, in order, for the manifest. Empty: stored as it is."""
+        """The stages that `encode` applies, in order, for the manifest. Empty if the data is stored unchanged."""
 
     def encode(self, chunks: Iterator[bytes], write: Write) -> None:
-        """Push the encoded form of all chunks to `write`."""
+        """Encode the chunks and pass the output to `write`."""
 
 
 class Decoder(Protocol):
+    """Decrypts and decompresses a stream, with the same streaming and threading guarantees as `Encoder`."""
+
     @property
     def has_identities(self) -> bool:
-        """Whether encrypted objects can be opened at all."""
+        """Whether any private key is available for decryption."""
 
     def file_key(self, head: bytes, *, subject: str) -> bytes:
-        """Return the key of the one encrypted object that begins with `head`; it opens no other.
+        """Return the age file key of the object that starts with `head`. The key decrypts only that object.
 
-        Raises UnsupportedFormat where no identity at hand gives it away, though `decode` may open the object.
+        Raises UnsupportedFormat if no available identity can export the key, even though `decode` may still work.
         """
 
     def decompress(self, chunks: Iterator[bytes], *, stage: StageFacts, subject: str) -> Iterator[bytes]:
@@ -338,11 +372,13 @@ class Decoder(Protocol):
         subject: str,
         limit_bytes: int,
     ) -> None:
-        """Undo `stages` in reverse order and push the plain bytes to `write`, never more than `limit_bytes` of them.
+        """Decode `stages` in reverse order, and pass at most `limit_bytes` of output to `write`.
 
-        For a committed snapshot the limit is the manifest's `database.size_bytes`. Besides `zstd` and `age` the stages
-        `gzip`, `zlib`, `xz` and `bzip2` are undone, for files that other tools wrote. `subject` names the object for
-        errors. Raises IdentityMissing, DecryptionFailed (no identity fits), SnapshotDamaged (envelope broken,
-        truncated, followed by other bytes, or larger than the limit), UnsupportedFormat (a stage or a variant of it
-        that this version cannot undo). Bytes pushed before an error are not to be trusted.
+        For a committed snapshot, the limit is the manifest's `database.size_bytes`. The supported stages are `zstd` and
+        `age`, plus `gzip`, `zlib`, `xz` and `bzip2` for files from other tools. `subject` identifies the object in
+        errors. Discard the output after any of these errors:
+
+        - IdentityMissing or DecryptionFailed, if no identity is available or none matches.
+        - SnapshotDamaged, if the data is corrupt, is truncated, has trailing bytes or exceeds the limit.
+        - UnsupportedFormat, if this release cannot decode a stage.
         """

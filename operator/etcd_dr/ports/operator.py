@@ -1,4 +1,4 @@
-"""What the operator needs beside etcd and the store: leadership, leases, requests, and receivers of notifications."""
+"""Protocols for the operator's leader election, custom resources and notifications."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from etcd_dr.ports.context import Cancellation
 
 
 class LeadershipMode(StrEnum):
-    """How replicas are kept apart: there is one only; by leases; by the store alone, because no lease can be had."""
+    """How operator replicas coordinate their work.
+
+    `SOLE` assumes a single replica, and `LEASES` uses Kubernetes Leases. In `SURVIVAL` mode, Leases are unavailable, so
+    the replicas coordinate only through the store.
+    """
 
     SOLE = "sole"
     LEASES = "leases"
@@ -24,11 +28,11 @@ class LeadershipMode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """A time in which this process may write for a cluster.
+    """A period during which this process may write on behalf of a cluster.
 
-    `fencing` grows with each term of the cluster's lease; None where no lease stands behind it. `holder` names this
-    process among the replicas. `led_last`: this process was the last one that held the lease, as far as it knows.
-    `survived_seconds`: for how long survival mode has lasted.
+    `fencing` is a token that increases with each term of the cluster's lease, or None if there is no lease. `holder`
+    identifies this replica, and `was_last_leader` is true if it is the last known holder of the lease.
+    `survived_seconds` is the time spent in survival mode.
     """
 
     cluster: str
@@ -43,8 +47,10 @@ class Term:
 
 @dataclass(frozen=True, slots=True)
 class LeadershipStatus:
-    """Whether this process leads one cluster. `holder`: the replica that leads, as far as is known
-    here; empty: none."""
+    """Whether this process is the leader for a cluster.
+
+    `holder` is the current leader's name, or an empty string if no leader is known.
+    """
 
     cluster: str
     leads: bool
@@ -53,16 +59,15 @@ class LeadershipStatus:
 
 
 class Leadership(Protocol):
-    """Who may write for a cluster: of several operator processes that protect it, one at a time.
+    """Decides which operator replica may write on behalf of each cluster.
 
-    - Reading, health and metrics need no term. What writes to the store or loads a member asks for one first.
-    - A term can end under running work. `Term.cancellation` says so between chunks: the lease was lost, or could not be
-      renewed in time, or the process stops. It ends no write that is already on its way. While work is under way a
-      lease is not given away to another replica.
-    - Work whose result the store arbitrates (a scheduled snapshot: workflows/snapshots/slots.py) listens to
-      `Term.overtaken` instead: it goes on when the API merely went silent, which is when a snapshot matters most, and
-      stops when another replica is seen to lead.
-    - Safe from any thread; never blocks and never raises.
+    - Work that writes to the store or puts load on a member needs a term. Reads, health checks and metrics do not.
+    - `Term.cancellation` fires if the lease is lost or not renewed in time, or if the process stops. It does not abort
+      in-flight writes. A lease is never handed over voluntarily while work is running.
+    - Scheduled snapshots are coordinated through the store (`workflows/snapshots/slots.py`) and use `Term.overtaken`
+      instead. They stop if another replica becomes the leader, but continue during an API outage, when a snapshot
+      matters most.
+    - All methods are thread-safe, never block and never raise.
     """
 
     @property
@@ -70,7 +75,7 @@ class Leadership(Protocol):
 
     @property
     def silence(self) -> str:
-        """Why no lease can be had just now, for a person; empty where that is not so."""
+        """A human-readable reason why leases are unavailable, or an empty string if they are available."""
 
     @property
     def me(self) -> str:
@@ -80,29 +85,32 @@ class Leadership(Protocol):
         """Return the status for each cluster, in the order of the configuration."""
 
     def work(self, cluster: str, *, is_urgent: bool = False) -> AbstractContextManager[Term | None]:
-        """Yield the term in which to work, or None: another process leads, or none does just now.
+        """Yield the current term, or None if this process is not the cluster's leader.
 
-        In survival mode only urgent work (a scheduled snapshot) is let through: the rest waits for the leases.
+        In survival mode, only urgent work such as a scheduled snapshot gets a term.
         """
 
     def give_way(self, cluster: str) -> None:
-        """Let another replica lead, once no work is under way: this one fails at it. It leads on if none does."""
+        """Offer the lease to another replica after running work finishes, because this replica keeps failing.
+
+        This replica remains the leader if no other replica takes over.
+        """
 
 
 class Leases(Protocol):
-    """Small records that several processes see, each replaced only over its last state.
+    """Lease records that replicas share and update with compare-and-swap.
 
-    - A call ends within its time limit, whatever the server does, and is never repeated by the adapter: the caller
-      counts from when it began the call.
-    - A write whose answer was lost was carried out once or never, and only over the state that it named.
-    - Raises ResourceConflict when another process was faster, ApiUnreachable, ApiDenied, or KubernetesError.
+    - Calls always finish within their timeout and are never retried, because the caller measures the lease's validity
+      from the start of the call.
+    - If a response is lost, the write was applied at most once, and only to the expected version.
+    - A concurrent update raises ResourceConflict. Other failures raise ApiUnreachable, ApiDenied or KubernetesError.
     """
 
     def list(self) -> tuple[LeaseRecord, ...]:
-        """Return the leases of this group of replicas, in no order; as of now, never from a cache."""
+        """Return the current leases of this replica group in any order, bypassing all caches."""
 
     def put(self, record: LeaseRecord) -> LeaseRecord:
-        """Create it (`version` empty) or replace the state of that version; return it with its new version."""
+        """Update a lease, or create it if `version` is empty, and return it with its new version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +123,7 @@ class RequestList:
 
 @dataclass(frozen=True, slots=True)
 class RequestChange:
-    """One change. `request` None: only time passed, and `version` is where to continue."""
+    """A watch event. If `request` is None, the event is a bookmark that only advances `version`."""
 
     version: str
     request: Request | None = None
@@ -124,39 +132,43 @@ class RequestChange:
 
 @dataclass(frozen=True, slots=True)
 class RequestChanges:
-    """Changes in order; iterating ends when the time is over. `stop` may be called from any thread."""
+    """An ordered stream of watch events that ends when the watch times out. Any thread can call `stop`."""
 
     changes: Iterator[RequestChange]
     stop: Callable[[], None]
 
 
 class RequestApi(Protocol):
-    """The API in which users create requests, and answers and records are shown. It may be gone at any moment.
+    """Thread-safe access to the custom resources for user requests and snapshot records.
 
-    - Nothing is kept only here: a lost record is made anew from the store, and a lost request can be made again.
-    - `update_status` and `delete` mean the object that was seen: they raise ResourceConflict when it was written since,
-      which keeps two processes from carrying out one request, and ResourceMissing when it is gone.
-    - Every call ends within seconds, except the reading of `watch`, which ends after the time that was asked for.
-    - All raise ApiUnreachable, ApiDenied, ResourceInvalid and KubernetesError. Safe from any thread.
+    - The API can become unavailable at any time, so it holds no irreplaceable state. Records are rebuilt from the
+      store, and requests can be resubmitted.
+    - `update_status` and `delete` raise ResourceConflict if the object changed after it was read, which prevents two
+      replicas from running the same request. They raise ResourceMissing if it was deleted.
+    - Calls finish within seconds, except that a watch lasts for the requested time.
+    - Any call can raise ApiUnreachable, ApiDenied, ResourceInvalid or KubernetesError.
     """
 
     def create(self, order: RequestOrder) -> Request:
-        """Create a request, as a user does, and return it. Raises ResourceConflict when its name is taken."""
+        """Create a request and return it, or raise ResourceConflict if the name is taken."""
 
     def list(self, kind: RequestKind) -> RequestList:
-        """Return all that is there now."""
+        """Return all current resources of one kind."""
 
     def get(self, request: Request) -> Request:
-        """Return the object that has its kind and name now, which may be another by its uid."""
+        """Return the current object with the request's kind and name. Its UID differs if it was recreated."""
 
     def watch(self, kind: RequestKind, *, since: str, seconds: int) -> AbstractContextManager[RequestChanges]:
-        """Watch for changes after `since`. Raises HistoryExpired, then or later, when that was too long ago."""
+        """Watch for changes after version `since`.
+
+        If that version is too old, HistoryExpired is raised either immediately or during iteration.
+        """
 
     def update_status(self, request: Request, status: RequestStatus) -> Request:
-        """Replace the status if the request was not written since it was seen, and return it as it is now."""
+        """Replace the status if the request has not changed since it was read, and return the updated request."""
 
     def delete(self, request: Request) -> None:
-        """Delete this very object, and no other that has its name by now."""
+        """Delete the request, but never a newer object that has the same name."""
 
     def create_event(
         self, request: Request, *, severity: Literal["Normal", "Warning"], reason: str, message: str
@@ -164,22 +176,17 @@ class RequestApi(Protocol):
         """Create a Kubernetes event about the request."""
 
     def put_record(self, cluster: str, snapshot_id: str, status: RequestStatus) -> None:
-        """Show a snapshot of the store: create or correct its record, of which there is one,
-        whichever replica writes it.
+        """Create or update the resource that represents a stored snapshot.
 
-        Saying the same twice changes nothing that is shown.
+        The operation is idempotent, and all replicas write to the same resource.
         """
 
 
 class Notifier(Protocol):
-    """Where notifications go: a chat, an on-call service, a webhook. Safe from any thread.
+    """A thread-safe client for a notification receiver, such as a chat service, an on-call service or a webhook.
 
-    - `deliver` returns when the receiver has taken the message, and tries transient failures again itself, bounded;
-      what it raises is final for this message: NotificationFailed (no answer, or an overloaded receiver),
-      NotificationRefused, ConfigError or FileUnreadable (its address, headers or authority cannot be read), Cancelled.
-    - `check` raises ConfigError or FileUnreadable, so that a mistake is reported when a process starts.
-    - Addresses and headers are secrets: they are in no error, log line or metric. `name` is what people read. Secrets
-      in files are read again for each message.
+    URLs and headers are secrets, so errors, logs and metrics identify the receiver only by `name`. Secret files are
+    reloaded for each notification.
     """
 
     @property
@@ -187,7 +194,15 @@ class Notifier(Protocol):
         """The receiver's name in the configuration."""
 
     def check(self) -> None:
-        """Read the files that the receiver is described by, and send nothing."""
+        """Validate the receiver's files at startup without sending anything.
+
+        Raises ConfigError or FileUnreadable if a file is invalid or unreadable.
+        """
 
     def deliver(self, notification: Notification) -> None:
-        """Hand over one message."""
+        """Send a notification and wait until the receiver accepts it.
+
+        Transient failures are retried a limited number of times, so the caller should not retry. Raises
+        NotificationFailed if the receiver is unresponsive or overloaded, and NotificationRefused if it rejects the
+        notification. Can also raise Cancelled or the errors of `check`.
+        """

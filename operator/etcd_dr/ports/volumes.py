@@ -1,8 +1,8 @@
-"""The PersistentVolumes of a StatefulSet's claims: reserved, bound and marked. No volume is ever deleted.
+"""The protocol for reserving, binding and annotating the PersistentVolumes of a StatefulSet.
 
-- A volume is only given to the claim that it was bound to before; NodeFault where it is another's by now, or gone.
-- Whatever volume loses its claim here has the reclaim policy Retain first.
-- Every call may be repeated. All raise KubernetesError, and ResourceConflict where somebody else was faster.
+- Volumes are never deleted. A volume's reclaim policy is set to Retain before its PVC is removed.
+- A volume is bound only to its previous PVC. NodeFault is raised if the volume is missing or belongs to another PVC.
+- Every operation is idempotent. Failures raise KubernetesError, and concurrent updates raise ResourceConflict.
 """
 
 from __future__ import annotations
@@ -12,24 +12,28 @@ from typing import Protocol
 
 
 class Volumes(Protocol):
-    """Of one set. Its owner closes it."""
+    """Manages the volumes of one StatefulSet. The owner must close it."""
 
     def reserve(self, volume: str, claim: str) -> None:
-        """Let the next claim of this name get the volume, whoever makes it."""
+        """Reserve the volume for the next PVC with this name, regardless of who creates the PVC."""
 
     def bind(self, volume: str, claim: str) -> str:
-        """Do what can be done now for the claim to have this volume, and return what is waited for; empty: it has it.
+        """Take the next steps to bind the volume to the PVC, without waiting.
 
-        A claim that has another volume is deleted and made anew, so etcd is stopped first.
+        Returns a description of the pending step, or an empty string once the volume is bound. Stop etcd first, because
+        a PVC that is bound to another volume is deleted and recreated.
         """
 
     def release(self, volume: str, claim: str) -> str:
-        """Do what can be done now for the volume to be neither bound nor reserved, and return as `bind` does."""
+        """Take the next steps to remove the volume's binding and reservation, without waiting.
+
+        Returns a description of the pending step, or an empty string once the volume is released.
+        """
 
     def bound_to(self, claim: str) -> str:
-        """Return the volume that a claim has; empty: none, or there is no such claim."""
+        """Return the name of the PVC's volume, or an empty string if the PVC is unbound or missing."""
 
     def annotate(self, volume: str, notes: Mapping[str, str]) -> None:
-        """Set annotations, and remove those that are empty here. Nothing happens where the volume is gone."""
+        """Set annotations on the volume if it exists. An empty value removes the annotation."""
 
     def close(self) -> None: ...

@@ -50,10 +50,9 @@ def test_defaults_that_are_sections_are_valid() -> None:
                 assert field.default == type(field.default)()
 
 
-def test_section_of_a_target_is_made_once_when_it_is_asked_for() -> None:
+def test_unspecified_sections_of_a_target_have_their_defaults() -> None:
     target = Target(name="prod").replace(scratch=False)
 
-    assert vars(target)["snapshot"] is None
     assert target.snapshot == SnapshotSection()
     assert target.snapshot is target.snapshot
     assert target == Target(name="prod", scratch=False)

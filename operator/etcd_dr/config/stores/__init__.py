@@ -1,14 +1,11 @@
-"""Where snapshots are kept: one module for each kind of store, with its settings, the form of its URL and its time limits.
+"""Store settings, and parsing of the `--store` argument.
 
-- A new kind is a module here, and its line in the registry: a field of `StoreSection`, by whose name the adapter in
-  `adapters/stores` is found.
-- No secret is ever a field: keys and credentials are named by the file that holds them, so that a section may be
-  printed, compared and logged.
+To add a store type, add a module here, a field in `StoreSection`, and a branch in `wiring.open_store`. Fields refer to
+secrets only by file path, so a section is safe to print, compare and log.
 
-`--store` takes a directory, a URL, or the name of a store of the configuration:
-- A word that can be read in two ways is no choice of ours: `read_store` returns both readings, and what opens the
-  store refuses it. A directory that is in use keeps its meaning.
-- What is printed to be used again is `StoreSection.pasteable`: with what leads to the place.
+`--store` accepts a directory, a URL or the name of a configured store. `resolve_store` marks an ambiguous argument
+instead of guessing, and opening that store fails. A directory that already contains snapshots takes precedence over a
+configured store with the same name.
 """
 
 from __future__ import annotations
@@ -42,7 +39,7 @@ __all__ = [
 
 
 SAID = "command-line"
-"""The name of a store that a word names, and no configuration."""
+"""The name of a store that is specified by a path or URL instead of in the configuration file."""
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):")
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/.*)?")
 _VARIABLE = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})")
@@ -60,19 +57,19 @@ class StoreSection(Section):
 
     @classmethod
     def kinds(cls) -> tuple[str, ...]:
-        """Return the fields of which exactly one is given."""
+        """Return the supported store types, which are the names of the mutually exclusive fields."""
         return tuple(field for field in cls.model_fields if field not in ("name", "prefix"))
 
     @property
     def kind(self) -> str:
-        """The field that is given."""
+        """The store type, such as `s3` or `directory`."""
         return next(kind for kind in self.kinds() if getattr(self, kind) is not None)
 
     @property
     def settings(self) -> KindSection:
-        """What that field holds."""
-        found: KindSection = getattr(self, self.kind)
-        return found
+        """The settings that are specific to the store type."""
+        settings: KindSection = getattr(self, self.kind)
+        return settings
 
     @model_validator(mode="after")
     def _one(self) -> Self:
@@ -82,38 +79,42 @@ class StoreSection(Section):
 
     @property
     def note(self) -> str:
-        """What is odd about where a store of the configuration is; it stays there, or a second, empty one would begin."""
-        if self.name == SAID or self.prefix == (bare := self.prefix.strip(STRAY)):
+        """A warning about stray characters around the configured prefix, or an empty string.
+
+        The prefix is not corrected automatically, because that would switch to a different, empty location.
+        """
+        if self.name == SAID or self.prefix == (stripped := self.prefix.strip(STRAY)):
             return ""
         return (
             f"the prefix of store {self.name} starts or ends with a space, a quotation mark or a line break, which "
-            f"is included in the snapshot paths. If the store has no snapshots yet, change the prefix to {bare!r}."
+            f"is included in the snapshot paths. If the store has no snapshots yet, change the prefix to {stripped!r}."
         )
 
     def pasteable(self, url: str) -> str:
-        """Return the URL of a place in this store, as the store itself calls it, so that `--store` finds it again.
+        """Add the store's settings to one of its URLs, so that the result can be passed to `--store`.
 
-        It has what was said in the URL that named the store; of a store of the configuration, what leads there.
+        A store that was specified by URL keeps all its parameters. A configured store adds only the settings that are
+        needed to reach it.
         """
         return self.settings.pasteable(url, is_said=self.name == SAID)
 
     def answering_within(self, limit: timedelta) -> Self:
-        """Return the store for a caller that waits no longer than this for a list or a small object."""
+        """Return a copy whose timeout for listings and small objects is at most `limit`."""
         return self.model_copy(update={self.kind: self.settings.answering_within(limit)})
 
     def around(self) -> tuple[StoreSection, str] | None:
-        """Return the store that this is a cluster's folder of, and the cluster's name; None for any other place.
+        """Return the parent store and the cluster name if this location looks like a cluster's folder, or None.
 
-        Our answers print such URLs: `s3://bucket/prefix/v1/prod/`, also with `snapshots/…` behind it. That a place is
-        named like one does not say that it is one: only a look at what it holds does.
+        Commands print URLs such as `s3://bucket/prefix/v1/prod/`, optionally followed by `snapshots/...`. This method
+        checks only the path, so the caller must confirm the match from the contents.
         """
         path = self.prefix if self.directory is None else str(self.directory.path)
         parts = path.split("/")
-        for at in range(len(parts) - 2, -1, -1):
-            above = parts[:at]
-            (version, name, *below) = parts[at:]
-            if version == FORMAT_VERSION and is_cluster_name(name) and below[:1] in ([], ["snapshots"]):
-                root = "/".join(above)
+        for index in range(len(parts) - 2, -1, -1):
+            parent_parts = parts[:index]
+            (version, name, *child_parts) = parts[index:]
+            if version == FORMAT_VERSION and is_cluster_name(name) and child_parts[:1] in ([], ["snapshots"]):
+                root = "/".join(parent_parts)
                 if self.directory is None:
                     return self.model_copy(update={"prefix": root}), name
                 directory = self.directory.model_copy(update={"path": Path(root or "/")})
@@ -122,62 +123,68 @@ class StoreSection(Section):
 
 
 def _section_of(kind: str) -> type[KindSection]:
-    found: type[KindSection] = get_args(StoreSection.model_fields[kind].annotation)[0]
-    return found
+    section_type: type[KindSection] = get_args(StoreSection.model_fields[kind].annotation)[0]
+    return section_type
 
 
 KINDS = tuple(map(_section_of, sorted(StoreSection.kinds())))
-"""The section of every kind, in the order in which messages name their URLs."""
+"""The settings class of each store type, in the order in which error messages list them."""
 
 
 @dataclass(frozen=True, slots=True)
 class SaidStore:
-    """The store that a word names. `doubt`: it has another reading too, and must not be opened before `next_step`."""
+    """The result of parsing a store argument.
+
+    If `ambiguity` is set, the store must not be opened, and `next_step` explains how to correct the argument.
+    """
 
     section: StoreSection
     folder_of: tuple[StoreSection, str] | None = None
-    """The store and the cluster whose folder this is by its name. If it holds no clusters itself, it is that folder."""
+    """The parent store and the cluster name, if the path looks like a cluster's folder.
+
+    This is ignored if the location contains clusters itself.
+    """
     doubt: str = ""
     next_step: str = ""
     note: str = ""
-    """What the user should know of how the word was read."""
+    """A note for the user about how the argument was interpreted."""
 
 
 def read_store(text: str, *, known: Sequence[StoreSection] = ()) -> SaidStore:
-    """Return the store that `text` names; `known` are those of the configuration, which may be named by their names.
+    """Resolve a directory path, a URL or the name of a configured store.
 
-    Raises ValueError with what is wrong and, where it helps, what is right. Looks at local directories only.
+    This checks local directories but makes no network requests. Raises ValueError if the text is invalid.
     """
-    word = text.strip(STRAY)
-    if not word or "\0" in text:
+    location = text.strip(STRAY)
+    if not location or "\0" in text:
         raise ValueError("the store name or URL is empty or invalid")
-    scheme = _SCHEME.match(word)
-    if scheme is None or (is_directory(word) and scheme[1].lower() != "s3"):
-        return _read_path(text, word, known=known)
+    scheme = _SCHEME.match(location)
+    if scheme is None or (is_directory(location) and scheme[1].lower() != "s3"):
+        return _read_path(text, location, known=known)
     kind = scheme[1].lower()
-    rest = word[scheme.end() :]
-    found = next((each for each in KINDS if each.url_example.startswith(f"{kind}://")), None)
-    if found is not None and (kind == "file" or rest.startswith("//")):
+    rest = location[scheme.end() :]
+    section_type = next((candidate for candidate in KINDS if candidate.url_example.startswith(f"{kind}://")), None)
+    if section_type is not None and (kind == "file" or rest.startswith("//")):
         url = f"{kind}:{rest}"
-        section = _with_settings(_section(found.parse_url(url)), known=known)
+        section = _with_settings(_section(section_type.parse_url(url)), known=known)
         if section.directory is not None:
             return SaidStore(section, folder_of=_folder_of(section, is_url=True))
-        return SaidStore(section, folder_of=section.around(), note=_left_out(text, url) or _not_filled_in(word))
-    if spelled := next(filter(None, (each.respelled(kind, rest) for each in KINDS)), ""):
-        directory = f", or ./{word} if you meant the local directory" if is_directory(word) else ""
-        raise ValueError(f"unsupported bucket URL format; use {spelled}{directory}")
+        return SaidStore(section, folder_of=section.around(), note=_left_out(text, url) or _not_filled_in(location))
+    if suggestion := next(filter(None, (candidate.respelled(kind, rest) for candidate in KINDS)), ""):
+        directory = f", or ./{location} if you meant the local directory" if is_directory(location) else ""
+        raise ValueError(f"unsupported bucket URL format; use {suggestion}{directory}")
     raise ValueError(
         f"unsupported store type {scheme[1][:20]!r}; use a directory path, "
-        f"{' or '.join(each.url_example for each in KINDS)}"
+        f"{' or '.join(candidate.url_example for candidate in KINDS)}"
     )
 
 
 def parse_store_url(text: str) -> StoreSection:
-    """Return the store that `text` names. Raises ValueError, also where it can be read in two ways."""
-    said = read_store(text)
-    if said.doubt:
-        raise ValueError(said.doubt)
-    return said.section
+    """Return the store for a path or URL, or raise ValueError if the text is invalid or ambiguous."""
+    resolved = read_store(text)
+    if resolved.doubt:
+        raise ValueError(resolved.doubt)
+    return resolved.section
 
 
 def _section(fields: dict[str, object]) -> StoreSection:
@@ -188,93 +195,104 @@ def _section(fields: dict[str, object]) -> StoreSection:
 
 
 def _directory(path: Path) -> StoreSection:
-    """Return the store in a directory. There is nothing to check, and to do so would build the schemas of all kinds."""
+    """Return the settings for a directory store. Validation is unnecessary and would build every store's schema."""
     return StoreSection.model_construct(name=SAID, directory=DirectorySection.model_construct(path=path))
 
 
-def _read_path(text: str, word: str, *, known: Sequence[StoreSection]) -> SaidStore:
-    """Return the directory that is meant, or the store of the configuration."""
-    if text != word and is_directory(text):
-        is_twice = is_directory(word)
+def _read_path(text: str, location: str, *, known: Sequence[StoreSection]) -> SaidStore:
+    """Resolve an argument without a URL scheme to a directory or a configured store."""
+    if text != location and is_directory(text):
+        both_exist = is_directory(location)
         return SaidStore(
             _directory(named_directory(text)),
-            doubt=f"the store is ambiguous: both directories {text!r} and {word!r} exist" if is_twice else "",
-            next_step=f"To use {word!r}, remove the surrounding spaces or quotation marks. To use {text!r}, rename "
+            doubt=f"the store is ambiguous: both directories {text!r} and {location!r} exist" if both_exist else "",
+            next_step=f"To use {location!r}, remove the surrounding spaces or quotation marks. To use {text!r}, rename "
             "it first.",
         )
-    section = _directory(named_directory(word))
-    if word.startswith(("/", "~", "./", "../")) or word in (".", ".."):
+    section = _directory(named_directory(location))
+    if location.startswith(("/", "~", "./", "../")) or location in (".", ".."):
         return SaidStore(section, folder_of=_folder_of(section))
-    named = next((store for store in known if store.name == word), None)
+    named = next((store for store in known if store.name == location), None)
     if named is not None:
-        return _read_name(word, section, named)
-    if not exists(word) and (note := _not_filled_in(word)):
+        return _read_name(location, section, named)
+    if not exists(location) and (note := _not_filled_in(location)):
         return SaidStore(
             section, doubt=note, next_step="Replace the variable with its value, or let the shell expand it."
         )
-    if exists(word) or not _BUCKET.fullmatch(word):
+    if exists(location) or not _BUCKET.fullmatch(location):
         return SaidStore(section, folder_of=_folder_of(section))
     return SaidStore(
         section,
-        doubt=f"the store is ambiguous: the directory ./{word} does not exist, and the name could also refer to the "
-        f"bucket s3://{word}",
-        next_step=f"To use the bucket, specify s3://{word}. To use the directory, create it and specify ./{word}.",
+        doubt=f"the store is ambiguous: the directory ./{location} does not exist, and the name could also refer to "
+        f"the bucket s3://{location}",
+        next_step=f"To use the bucket, specify s3://{location}. To use the directory, create it and specify "
+        f"./{location}.",
     )
 
 
-def _read_name(word: str, directory: StoreSection, named: StoreSection) -> SaidStore:
-    """Return which of the two is meant: the directory of that name, or the store of the configuration."""
-    here = f"the directory ./{word}"
-    configured = f"the configured store {word}"
-    if not is_directory(word) or named.directory == directory.directory:
+def _read_name(location: str, directory: StoreSection, named: StoreSection) -> SaidStore:
+    """Choose between a configured store and a local directory that has the same name."""
+    local = f"the directory ./{location}"
+    configured = f"the configured store {location}"
+    if not is_directory(location) or named.directory == directory.directory:
         return SaidStore(named)
-    if is_directory(Path(word) / FORMAT_VERSION):  # it is in use, and stays so
+    if is_directory(Path(location) / FORMAT_VERSION):  # Keep using a directory that already contains snapshots.
         return SaidStore(
-            directory, note=f"using {here} instead of {configured} because the directory contains snapshots"
+            directory, note=f"using {local} instead of {configured} because the directory contains snapshots"
         )
     return SaidStore(
         directory,
-        doubt=f"the store is ambiguous: it could be {here} or {configured}",
-        next_step=f"To use the directory, specify ./{word}. To use the configured store, rename the directory, or "
+        doubt=f"the store is ambiguous: it could be {local} or {configured}",
+        next_step=f"To use the directory, specify ./{location}. To use the configured store, rename the directory, or "
         "omit the store name if the cluster already uses that store.",
     )
 
 
 def _folder_of(section: StoreSection, *, is_url: bool = False) -> tuple[StoreSection, str] | None:
-    """Return the store and the cluster whose folder a directory is, or lies in.
+    """Return the parent store and the cluster name if a directory is in a cluster's folder, or None.
 
-    One that is missing is such a folder by our URL only: it may be a mount that did not come up.
+    A missing folder matches only if it was specified as a URL, which is the form that etcd-dr prints. A missing plain
+    path could be a failed mount.
     """
     outer = section.around()
-    if outer is None or outer[0].directory is None or section.directory is None:
+    if outer is None:
         return None
+    parent_store, cluster = outer
+    if parent_store.directory is None or section.directory is None:
+        return None
+
     path = section.directory.path
-    folder = outer[0].directory.path / FORMAT_VERSION / outer[1]
-    is_one = is_directory(folder / "snapshots") or (is_url and not is_directory(folder))
-    return outer if is_one and not is_directory(path / FORMAT_VERSION) else None
+    folder = parent_store.directory.path / FORMAT_VERSION / cluster
+    is_cluster_folder = is_directory(folder / "snapshots") or (is_url and not is_directory(folder))
+    return outer if is_cluster_folder and not is_directory(path / FORMAT_VERSION) else None
 
 
 def _with_settings(section: StoreSection, *, known: Sequence[StoreSection]) -> StoreSection:
-    """Return the section, with the settings of a configured store where it is the folder of a cluster in that store.
+    """Inherit the settings of a configured store if the section refers to a cluster's folder in that store.
 
-    We print such URLs, and they have room for no more than the place.
+    The URLs that etcd-dr prints for such folders contain only the location, without settings such as credentials.
     """
     if (outer := section.around()) is None:
         return section
-    place = getattr(outer[0], section.kind)
-    said = getattr(section, section.kind)
+    parent = getattr(outer[0], section.kind)
+    specified = getattr(section, section.kind)
     for store in known:
-        there = getattr(store, section.kind)
-        if there is None or store.prefix != outer[0].prefix:
+        configured = getattr(store, section.kind)
+        if configured is None or store.prefix != outer[0].prefix:
             continue
-        if all(getattr(there, name) == getattr(place, name) for name in place.model_fields_set):
-            settings = there.model_copy(update={name: getattr(said, name) for name in said.model_fields_set})
+        if all(getattr(configured, name) == getattr(parent, name) for name in parent.model_fields_set):
+            settings = configured.model_copy(
+                update={name: getattr(specified, name) for name in specified.model_fields_set}
+            )
             return store.model_copy(update={"prefix": section.prefix, section.kind: settings})
     return section
 
 
 def _left_out(text: str, url: str) -> str:
-    """Return a note where something at the end of a URL was once taken for a part of the prefix."""
+    """Return a note if stray characters were stripped from the end of a URL.
+
+    Older releases treated these characters as part of the prefix, so snapshots may be stored under that prefix.
+    """
     ending = "".join(text[len(text.rstrip(STRAY)) :].splitlines()).replace("\t", "")
     if not ending or "?" in url:
         return ""
@@ -284,7 +302,7 @@ def _left_out(text: str, url: str) -> str:
     )
 
 
-def _not_filled_in(word: str) -> str:
-    """Return a note where the name of a variable stands, and not its value."""
-    found = _VARIABLE.search(word)
-    return f"the variable {found[0]} was not expanded and is treated as literal text" if found else ""
+def _not_filled_in(location: str) -> str:
+    """Return a note if the location contains an unexpanded shell variable, or else an empty string."""
+    match = _VARIABLE.search(location)
+    return f"the variable {match[0]} was not expanded and is treated as literal text" if match else ""

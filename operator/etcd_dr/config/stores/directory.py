@@ -1,8 +1,7 @@
-"""Directories: a disk, or a share that is mounted.
+"""Settings for a store in a local directory or a mounted share.
 
-    /backups/etcd    ./backups    file:///backups/etcd
-
-What needs no scheme to be named has no settings either.
+The store can be specified as a path (`/backups/etcd`, `./backups`) or as a URL (`file:///backups/etcd`). The URL takes
+no query parameters.
 """
 
 from __future__ import annotations
@@ -26,7 +25,10 @@ class DirectorySection(KindSection):
 
     @classmethod
     def parse_url(cls, text: str) -> dict[str, object]:
-        """Return the directory of a URL, with its special characters escaped or as they are: we print them as they are."""
+        """Return the `StoreSection` fields for a file URL.
+
+        The literal path is tried before the percent-decoded path, because etcd-dr prints these URLs unescaped.
+        """
         rest = text.partition(":")[2].removeprefix("//").removeprefix("localhost")
         if rest.startswith("/") and exists(rest):
             return {"directory": {"path": named_directory(rest)}}
@@ -36,7 +38,7 @@ class DirectorySection(KindSection):
 
 
 def named_directory(text: str) -> Path:
-    """Return the directory that a word names. Raises ValueError."""
+    """Expand `~` and make the path absolute, or raise ValueError if the home directory is unknown."""
     try:
         return Path(text).expanduser().absolute()
     except RuntimeError as error:
@@ -44,10 +46,10 @@ def named_directory(text: str) -> Path:
 
 
 def is_directory(path: str | Path) -> bool:
-    """Tell whether a directory is there; what cannot be looked at is not."""
-    return os.path.isdir(path)  # noqa: PTH112 - Path.is_dir raises for names that are too long, and so on
+    """Return whether the path is a directory, or False if it cannot be checked."""
+    return os.path.isdir(path)  # noqa: PTH112 - Path.is_dir raises errors, such as for an overlong name.
 
 
 def exists(path: str) -> bool:
-    """Tell whether anything is there."""
-    return os.path.exists(path)  # noqa: PTH110 - as above
+    """Return whether the path exists, or False if it cannot be checked."""
+    return os.path.exists(path)  # noqa: PTH110 - Path.exists raises errors, such as for an overlong name.

@@ -1,9 +1,8 @@
-"""Buckets of S3 and of whatever speaks like it.
+"""Settings for a store in an S3-compatible bucket.
 
-    s3://bucket/prefix?endpoint=https://s3.example:9000&region=eu-1&path_style=true&ca_file=/pki/ca.crt
-
-A URL takes every setting that is one word (`tags` need a file), so that whatever a message recommends can be said in it.
-Keys and secrets are refused, because every process of the machine can read a command line.
+A URL accepts every scalar setting as a query parameter, as in `s3://bucket/prefix?region=eu-1&path_style=true`, so that
+users can follow any hint without a configuration file. Credentials in a URL are rejected, because every process on the
+machine can read a command line.
 """
 
 from __future__ import annotations
@@ -11,24 +10,27 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
+from difflib import get_close_matches
 from pathlib import Path
 from typing import ClassVar, Literal, Self
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
+from etcd_dr.config.connections import in_brackets
 from etcd_dr.config.fields import STRAY, CorrectableValue, Duration, FilePath, KindSection, PositiveDuration, Text
 from etcd_dr.domain.text import for_count
 
 _MIB = 1 << 20
 _AWS_HOST = re.compile(r"s3(?:[.-](?P<region>[a-z0-9-]+))?\.amazonaws\.com")
 _IN_HOST = re.compile(
-    r"(?P<bucket>[a-z0-9][a-z0-9.-]+?)\.(?P<server>s3[.-].+|storage\.googleapis\.com|[a-z0-9.-]+\.(?:r2\.cloudflarestorage|digitaloceanspaces"
+    r"(?P<bucket>[a-z0-9][a-z0-9.-]+?)\.(?P<server>s3[.-].+|storage\.googleapis\.com"
+    r"|[a-z0-9.-]+\.(?:r2\.cloudflarestorage|digitaloceanspaces"
     r"|linodeobjects|vultrobjects|your-objectstorage|aliyuncs|myqcloud)\.com|(?:localhost|\d+(?:\.\d+){3})(?=[:/]|$))"
 )
-"""The address of a bucket at services that put its name before theirs. Elsewhere such a host may be the server's own."""
+"""Matches virtual-hosted bucket addresses of known providers. On other hosts, the first label may not be a bucket."""
 _BUCKET = re.compile(r"(?:[\w-]*:)?[A-Za-z0-9._-]+|arn:(?![\w-]+:s3:::)[\w.:/-]+", re.ASCII)
-"""What botocore takes, which is no ARN of a bucket but of access points, and `TENANT:BUCKET` of Ceph's radosgw."""
+"""Matches bucket names, access point ARNs and Ceph RGW's `TENANT:BUCKET`. botocore does not accept bucket ARNs."""
 
 
 class S3Section(KindSection):
@@ -91,25 +93,29 @@ class S3Section(KindSection):
     @field_validator("bucket", "endpoint", "region", mode="before")
     @classmethod
     def _bare(cls, value: object) -> object:
-        """No such name begins or ends with what Windows or a template leaves there."""
+        """Strip the whitespace and quotes that Windows line endings or templates can leave around a value."""
         return value.strip(STRAY) if isinstance(value, str) else value
 
     @model_validator(mode="before")
     @classmethod
-    def _without_its_bucket(cls, said: object) -> object:
-        """Consoles show the address of a bucket, with its name in the path or in the host; what is asked is the server."""
-        if not isinstance(said, Mapping):
-            return said
-        bucket, endpoint = (str(said.get(name) or "").strip(STRAY) for name in ("bucket", "endpoint"))
-        scheme, separator, place = endpoint.rstrip("/").rpartition("://")
-        found = _IN_HOST.match(place)
-        if bucket and place.endswith(f"/{bucket}"):
-            place = place.removesuffix(f"/{bucket}")
-        elif found is not None and found["bucket"] == bucket:
-            place = place.removeprefix(f"{bucket}.")
+    def _without_its_bucket(cls, settings: object) -> object:
+        """Remove the bucket name from the endpoint's path or host.
+
+        Provider consoles often show URLs that include it.
+        """
+        if not isinstance(settings, Mapping):
+            return settings
+        bucket = str(settings.get("bucket") or "").strip(STRAY)
+        endpoint = str(settings.get("endpoint") or "").strip(STRAY)
+        scheme, separator, address = endpoint.rstrip("/").rpartition("://")
+        match = _IN_HOST.match(address)
+        if bucket and address.endswith(f"/{bucket}"):
+            address = address.removesuffix(f"/{bucket}")
+        elif match is not None and match["bucket"] == bucket:
+            address = address.removeprefix(f"{bucket}.")
         else:
-            return said
-        return {**said, "endpoint": scheme + separator + place}
+            return settings
+        return {**settings, "endpoint": scheme + separator + address}
 
     @field_validator("bucket")
     @classmethod
@@ -119,8 +125,8 @@ class S3Section(KindSection):
         bucket, _, prefix = re.split("://|:::", text)[-1].strip("/").partition("/")
         if not text.startswith(("s3://", "S3://", "arn:", bucket)) or not _BUCKET.fullmatch(bucket):
             raise CorrectableValue("invalid bucket name; specify only the name, such as backups")
-        beside = f", and set prefix: {prefix} at the same level as s3" if prefix else ""
-        raise CorrectableValue(f"must contain only the bucket name; use bucket: {bucket}{beside}")
+        prefix_hint = f", and set prefix: {prefix} at the same level as s3" if prefix else ""
+        raise CorrectableValue(f"must contain only the bucket name; use bucket: {bucket}{prefix_hint}")
 
     @field_validator("endpoint")
     @classmethod
@@ -131,11 +137,8 @@ class S3Section(KindSection):
             )
         if text is not None and (not text.startswith(("http://", "https://")) or "@" in text):
             raise CorrectableValue("invalid URL; use https://host or https://host:port")
-        if text is not None and text.count(":") > 2:
-            from etcd_dr.config.connections import in_brackets  # noqa: PLC0415 - only for an address without a name
-
-            if right := in_brackets(text):
-                raise ValueError(f"an IPv6 address must be enclosed in brackets: {right}")
+        if text is not None and (corrected := in_brackets(text)):
+            raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
         return text
 
     @model_validator(mode="after")
@@ -167,15 +170,15 @@ class S3Section(KindSection):
 
     @property
     def credential_paths(self) -> tuple[Path, ...]:
-        """The files that hold the keys; empty: boto3's usual chain is asked."""
-        named = (self.credentials_file, self.access_key_file, self.secret_key_file, self.session_token_file)
-        return tuple(path for path in named if path is not None)
+        """The configured credential files. If there are none, boto3's default credential chain is used."""
+        paths = (self.credentials_file, self.access_key_file, self.secret_key_file, self.session_token_file)
+        return tuple(path for path in paths if path is not None)
 
     @classmethod
     def parse_url(cls, text: str) -> dict[str, object]:
         try:
             parts = urlsplit(text)
-            said = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
+            parameters = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
         except ValueError as error:
             raise ValueError(f"invalid URL: {error}") from error
         if "@" in parts.netloc:
@@ -183,7 +186,7 @@ class S3Section(KindSection):
                 "the URL must not contain credentials; use environment variables (such as AWS_ACCESS_KEY_ID) or "
                 "credentials_file"
             )
-        query = {name: value.strip(STRAY) for name, value in said}
+        query = {name: value.strip(STRAY) for name, value in parameters}
         if unknown := sorted(set(query) - set(_URL_SETTINGS)):
             raise ValueError(_not_known(unknown))
         bucket = parts.netloc.strip(STRAY)
@@ -193,17 +196,17 @@ class S3Section(KindSection):
 
     @classmethod
     def respelled(cls, scheme: str, rest: str) -> str:
-        """Return our URL for a bucket as others write it; empty where that is none.
+        """Convert another tool's bucket URL to the etcd-dr format, or return an empty string if it is not recognized.
 
-        restic has `s3:HOST/BUCKET/PREFIX` and `s3:https://HOST/BUCKET/PREFIX`, and servers have the latter alone.
+        This handles plain HTTP URLs and restic's `s3:HOST/BUCKET/PREFIX` and `s3:https://HOST/BUCKET/PREFIX`.
         """
         if scheme not in ("s3", "http", "https") or "@" in rest:
             return ""
         protocol, separator, path = (rest if scheme == "s3" else f"{scheme}:{rest}").rpartition("://")
         host, _, bucket = path.partition("?")[0].strip("/").partition("/")
-        if separator and (found := _IN_HOST.fullmatch(host)):
-            host = found["server"]
-            bucket = f"{found['bucket']}/{bucket}".rstrip("/")
+        if separator and (match := _IN_HOST.fullmatch(host)):
+            host = match["server"]
+            bucket = f"{match['bucket']}/{bucket}".rstrip("/")
         if not separator and not re.search(r"[.:]", host):
             return f"s3://{host or 'BUCKET'}/{bucket}".rstrip("/")
         bucket = bucket or "BUCKET/PREFIX"
@@ -213,8 +216,8 @@ class S3Section(KindSection):
 
     def pasteable(self, url: str, *, is_said: bool) -> str:
         names = _URL_SETTINGS if is_said else _PLACE_SETTINGS
-        said = self.model_dump(mode="json", include=set(names), exclude_unset=True, exclude_none=True)
-        settings = {name: str(value).lower() if isinstance(value, bool) else value for name, value in said.items()}
+        values = self.model_dump(mode="json", include=set(names), exclude_unset=True, exclude_none=True)
+        settings = {name: str(value).lower() if isinstance(value, bool) else value for name, value in values.items()}
         return quote(url, safe="/:") + (f"?{urlencode(settings, safe='/:')}" if settings else "")
 
     def answering_within(self, limit: timedelta) -> Self:
@@ -223,16 +226,16 @@ class S3Section(KindSection):
 
 _URL_SETTINGS = tuple(name for name in S3Section.model_fields if name not in ("bucket", "tags"))
 _PLACE_SETTINGS = ("endpoint", "region", "path_style", "ca_file")
-"""What leads to a bucket. A store of the configuration has its other settings from there."""
+"""The settings that are needed to reach a bucket. Printed URLs of configured stores include only these."""
 
 
 def _not_known(names: Sequence[str]) -> str:
-    """Return what is wrong with parameters that are no settings, each with the one that was probably meant."""
-    from difflib import get_close_matches  # noqa: PLC0415 - only for a mistake
-
+    """Return an error message for unknown URL parameters, with suggested corrections."""
     if "tags" in names:
         return "tags cannot be set in a URL; set stores[].s3.tags in a configuration file"
-    near = {name: get_close_matches(name.lower().replace("-", "_"), _URL_SETTINGS, 1) for name in names}
-    told = ", ".join(f"{name[:80]} (did you mean {meant[0]}?)" if meant else name[:80] for name, meant in near.items())
-    known = "" if all(near.values()) else f"; supported parameters: {', '.join(_URL_SETTINGS)}"
-    return f"unknown URL {for_count(len(names), 'parameter', 'parameters')}: {told}{known}"
+    suggestions = {name: get_close_matches(name.lower().replace("-", "_"), _URL_SETTINGS, 1) for name in names}
+    details = ", ".join(
+        f"{name[:80]} (did you mean {matches[0]}?)" if matches else name[:80] for name, matches in suggestions.items()
+    )
+    supported = "" if all(suggestions.values()) else f"; supported parameters: {', '.join(_URL_SETTINGS)}"
+    return f"unknown URL {for_count(len(names), 'parameter', 'parameters')}: {details}{supported}"
