@@ -1,2 +1,4 @@
-"""A cluster and its members as they answered, and what is wrong with them: `findings` has the rules,
-`faults` what recoveries share."""
+"""Evaluation of cluster and node health.
+
+`findings` contains the health rules. `faults` and `log_causes` define the problems that recoveries also detect.
+"""

@@ -19,7 +19,10 @@ from etcd_dr.domain.nodes.talos import TalosReport
 
 @dataclass(frozen=True, slots=True)
 class ControlPlaneObservation:
-    """What every look at nodes has. `snapshots` None: the store was not asked, or a health round judges it."""
+    """The base class for observations of control-plane nodes.
+
+    `snapshots` is None if the store was not queried, or if the cluster health check evaluates it instead.
+    """
 
     taken_at: datetime
     snapshots: SnapshotFacts | None = field(default=None, kw_only=True)
@@ -27,10 +30,10 @@ class ControlPlaneObservation:
 
 @dataclass(frozen=True, slots=True)
 class HostsObservation(ControlPlaneObservation):
-    """All nodes in the configured order.
+    """An observation of nodes that are inspected through a shell, in the configured order.
 
-    `members`, `quorum` and `health` (the findings of a health round) are what etcd itself says, empty where it was not
-    asked. `alarms` None: nobody listed them.
+    `members`, `quorum` and `health` come from the cluster health check and are empty if it did not run. `alarms` is
+    None if no member returned the alarm list.
     """
 
     platform: str
@@ -55,7 +58,7 @@ class HostsObservation(ControlPlaneObservation):
 
     @property
     def pods(self) -> StatefulSetReport | None:
-        """The StatefulSet whose pods the nodes are."""
+        """The report for the StatefulSet, or None if the nodes are not pods."""
         return next((node.pods for node in self.nodes if node.pods is not None), None)
 
     @property
@@ -63,7 +66,7 @@ class HostsObservation(ControlPlaneObservation):
         return platform_named(self.platform).has_kubelet
 
     def show_settings(self, node: NodeReport) -> str:
-        """Return a command that, on the node, shows how etcd is started there."""
+        """Return a command that shows etcd's startup configuration when run on the node."""
         if node.settings_file:
             return f"cat {node.settings_file}"
         if self.has_kubelet:
@@ -71,23 +74,27 @@ class HostsObservation(ControlPlaneObservation):
         return f"systemctl cat {node.unit.name if node.unit else 'etcd'}"
 
     def member_of(self, node: NodeReport) -> Member | None:
-        """Return the member that a node stands for: by its data's id, else by its peer URLs, else by its name."""
+        """Return the node's member, matching first by stored member ID, then by peer URL and then by name."""
         stored_id = node.data.member_id if node.data is not None else None
-        by_id = next((m for m in self.members if m.id == stored_id), None)
+        by_id = next((member for member in self.members if member.id == stored_id), None)
         if by_id is not None or node.etcd is None:
             return by_id
-        places = {place_of(url) for url in node.etcd.urls("initial-advertise-peer-urls")}
-        by_url = next((m for m in self.members if places & {place_of(url) for url in m.peer_urls}), None)
-        return by_url or next((m for m in self.members if m.name and m.name == node.etcd.member_name), None)
+        addresses = {place_of(url) for url in node.etcd.urls("initial-advertise-peer-urls")}
+        for member in self.members:
+            if addresses & {place_of(url) for url in member.peer_urls}:
+                return member
+        return next((member for member in self.members if member.name and member.name == node.etcd.member_name), None)
 
 
 @dataclass(frozen=True, slots=True)
 class TalosObservation(ControlPlaneObservation):
-    """All nodes. `roles` are those of our own certificate.
+    """An observation of Talos nodes.
 
-    `is_whole`: all nodes that are known were looked at, not a selection. `kubernetes` is what an API server says,
-    which takes os:admin. `silent_workers` are machines that are up and whose Talos API refuses connections.
-    `membership`, `quorum` and `health` (its findings) are of a health round, empty where none was made.
+    - `roles` are the roles in the client certificate.
+    - `is_complete` is true if all known nodes were inspected, rather than a selection.
+    - `kubernetes` is read from an API server, which requires the os:admin role.
+    - `unreachable_workers` are running machines whose Talos API refuses connections.
+    - `membership`, `quorum` and `health` come from the cluster health check and are empty if it did not run.
     """
 
     nodes: tuple[TalosReport, ...]
@@ -109,24 +116,31 @@ class TalosObservation(ControlPlaneObservation):
 
     @property
     def has_quorum(self) -> bool | None:
-        """What the members prove, else whether the nodes rule it out: etcd runs on too few of them. None: not known."""
+        """Whether the cluster has quorum, or None if unknown.
+
+        If the health check is inconclusive, quorum counts as lost when etcd is running on too few nodes.
+        """
         verdict = self.quorum.verdict if self.quorum is not None else QuorumVerdict.CANNOT_TELL
         if verdict is not QuorumVerdict.CANNOT_TELL:
             return verdict.is_held
         services = [node.service("etcd") for node in self.control_planes]
-        may_run = sum(service is None or service.state == "Running" for service in services)
-        return False if self.is_whole and services and may_run < quorum_size(len(services)) else None
+        possibly_running = sum(service is None or service.state == "Running" for service in services)
+        return False if self.is_whole and services and possibly_running < quorum_size(len(services)) else None
 
     @property
     def listed_alarms(self) -> tuple[Alarm, ...] | None:
-        """The alarms of the cluster; None where nobody listed them."""
-        told = [node.alarms.value for node in self.control_planes if node.alarms.value is not None]
-        return tuple(alarm for alarms in told for alarm in alarms) if told else None
+        """The cluster's alarms, or None if no node returned the alarm list."""
+        alarm_lists = [node.alarms.value for node in self.control_planes if node.alarms.value is not None]
+        return tuple(alarm for alarms in alarm_lists for alarm in alarms) if alarm_lists else None
 
     def node_of(self, member: Member) -> TalosReport | None:
-        """Return the node that a member runs on, by its id, else by its addresses."""
-        by_id = next((n for n in self.nodes if n.status.value and n.status.value.member_id == member.id), None)
+        """Return the node that runs a member, matching first by member ID and then by address."""
+        for node in self.nodes:
+            if node.status.value and node.status.value.member_id == member.id:
+                return node
+
         urls = (*member.peer_urls, *member.client_urls)
-        return by_id or next(
-            (n for n in self.nodes if any(f"//{n.host}:" in u or f"//[{n.host}]:" in u for u in urls)), None
-        )
+        for node in self.nodes:
+            if any(f"//{node.host}:" in url or f"//[{node.host}]:" in url for url in urls):
+                return node
+        return None

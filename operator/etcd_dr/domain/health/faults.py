@@ -1,10 +1,7 @@
-"""What goes wrong with members and their nodes: one row for each fault that both the doctor and a recovery know.
+"""Messages and checks for the member and node faults that both `doctor` and recoveries detect.
 
-- A row has the codes that the doctor finds it by, what is said and done, on Talos too, and what a recovery notes and
-  asks for. Texts name facts in braces; who sees the fault fills them in. What etcd names in its own log is a row of
-  `log_causes`.
-- How a fault is seen is judged below the table, for the doctor's rules and for the verdicts of a recovery alike.
-- To add one, write its row, and the rule in `findings` that fills in the facts.
+To add a fault, add an entry to `FAULTS` and a rule in `findings` that fills in its placeholders. Faults that are
+detected in etcd's log belong in `log_causes`.
 """
 
 from __future__ import annotations
@@ -19,14 +16,14 @@ from etcd_dr.domain.members.cluster_view import place_of, same_place
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.hints import ShellCommand, hint
 
-_FULL_BYTES = 16 << 20  # below this etcd cannot allocate its next WAL file for long
-_FIRST_REVISION = 1  # of a database to which no key was ever written
+_FULL_BYTES = 16 << 20  # With less free space, etcd soon fails to allocate its next WAL file.
+_FIRST_REVISION = 1  # The revision of a database that has never been written to.
 ONLY_LOG = "the database is missing, but etcd may be able to rebuild it from the write-ahead log at startup"
 
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """What a recovery notes of a member: a sentence of evidence, and the cause that it names, if any."""
+    """A sentence of evidence about a member in a recovery assessment, with the cause that it indicates, if any."""
 
     evidence: str
     cause: Cause = Cause.NONE
@@ -34,11 +31,11 @@ class Noted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """One fault. `summary` and `next_step` are the doctor's; `on_talos` is the next step there, where
-    it is another one.
+    """The finding codes and message templates for one fault.
 
-    `evidence` is what a recovery notes of the member. `by_hand` is a hint for the manual step if no recovery step
-    can fix the fault; beside its facts it may name the commands of a platform, as {platform.renew_all}.
+    `doctor` shows `summary` and `next_step`, or `talos_next_step` on Talos. A recovery shows `evidence`, and also
+    `manual_step` if it cannot fix the fault. `manual_step` can refer to platform attributes, as in
+    {platform.renew_all}.
     """
 
     codes: tuple[Code, ...] = ()
@@ -50,7 +47,7 @@ class Fault:
 
 
 FAULTS: Mapping[Cause, Fault] = {
-    # A flag that was left from a rescue does nothing until the next start, and then ends every other member.
+    # A flag left over from a manual recovery has no effect until the next start, when it removes all other members.
     Cause.FORCES_NEW_CLUSTER: Fault(
         codes=(
             Code(
@@ -73,7 +70,7 @@ FAULTS: Mapping[Cause, Fault] = {
         "members from the cluster",
         by_hand="Remove --force-new-cluster from {place}.",
     ),
-    # The process has its files open still, and what is in them may be the last copy (`COPY_HELD_OPEN`).
+    # The files that the process still has open may be the last copy of the data (see `COPY_DELETED_DATABASE`).
     Cause.FILES_GONE: Fault(
         codes=(
             Code(
@@ -185,7 +182,7 @@ FAULTS: Mapping[Cause, Fault] = {
         next_step="{make_room}",
         evidence="the NOSPACE alarm is active because the database has reached its quota",
     ),
-    # Older releases raise it falsely: etcd-io/etcd#15919, #18274.
+    # Older releases can raise this alarm incorrectly (etcd-io/etcd#15919, #18274).
     Cause.FALSE_CORRUPT: Fault(
         codes=(
             Code(
@@ -205,7 +202,7 @@ FAULTS: Mapping[Cause, Fault] = {
         ),
         evidence="the CORRUPT alarm is a false positive, because the member's hash matches the majority",
     ),
-    # The codes are those of the rules on certificates, which say more of each one.
+    # The certificate rules define their own, more specific finding codes.
     Cause.CERTIFICATE_EXPIRED: Fault(
         evidence="the certificate of {source} expired at {ended_at}",
         by_hand=hint("Renew the certificates.", "{platform.renew_all}"),
@@ -222,22 +219,24 @@ FAULTS: Mapping[Cause, Fault] = {
         evidence="the learner has applied {share:.0%} of the leader's log (promotion requires at least 90%)"
     ),
 }
-"""By what they mean for a recovery."""
 
 
 def told(cause: Cause, *, on_talos: bool = False, **facts: object) -> tuple[str, str]:
-    """Return what the doctor says of a fault, and its next step."""
+    """Return the summary and next step that `doctor` shows for a fault, with `facts` filled in."""
     fault = FAULTS[cause]
     return fault.summary.format(**facts), fill_hint(fault.on_talos if on_talos else fault.next_step, facts)
 
 
 def noted(cause: Cause, **facts: object) -> Noted:
-    """Return what a recovery notes of a member with this fault."""
+    """Return the evidence that a recovery shows for a fault, with `facts` filled in."""
     return Noted(FAULTS[cause].evidence.format(**facts), cause)
 
 
 def what_is_damaged(*, has_wal: bool, has_database: bool, unreadable: Sequence[str]) -> str:
-    """Return why no member starts on this data; without both parts it is empty, not damaged."""
+    """Describe the damage that prevents etcd from starting, or return an empty string if there is no damage.
+
+    A directory with neither a WAL nor a database is empty, not damaged.
+    """
     damage = list(unreadable)
     if has_wal != has_database:
         damage.append(
@@ -247,42 +246,45 @@ def what_is_damaged(*, has_wal: bool, has_database: bool, unreadable: Sequence[s
 
 
 def has_only_its_log(data: DataState | None) -> bool:
-    """Whether its database is gone, and a log that can be read is left."""
+    """Return whether the database is missing but a readable WAL remains."""
     if data is None or data.is_held_open:
         return False
     return data.has_wal and data.database_bytes is None and data.cluster_id is not None
 
 
 def is_below_mount_point(data: DataState) -> bool:
-    """Whether data is only what lies below a mount point while its disk is missing: nothing, or an
-    etcd that began anew."""
+    """Return whether the directory looks like the bare mount point of an unmounted data disk.
+
+    Such a directory is empty or contains a newly bootstrapped database.
+    """
     return data.is_empty or (data.peek is not None and data.peek.revision <= _FIRST_REVISION)
 
 
 def is_full(*, free_bytes: int | None, free_inodes: int | None) -> bool:
-    """Whether etcd cannot write on its disk, now or soon; what is None is not known."""
+    """Return whether the disk is full or nearly full. Unknown (None) values are ignored."""
     return (free_bytes is not None and free_bytes < _FULL_BYTES) or free_inodes == 0
 
 
 def sought_in_vain(
     launch: Launch, data: DataState | None, *, listed: Sequence[str] | None, addresses: frozenset[str]
 ) -> tuple[str, ...]:
-    """Return the peer URLs at which the others look for a member while nothing on its node can answer there.
+    """Return a member's registered peer URLs if none of them can reach its node.
 
-    `listed` are those that a live member knows, None where none was asked: then those count that its own data has.
-    `addresses` are the node's own. Empty where it is not certain: a name may lead here, and a node may have several.
+    `listed` contains the URLs from the live member list. If it is None, the URLs in the member's database are used.
+    `addresses` contains the node's IP addresses. The result is empty if any URL might still work, such as a URL with a
+    hostname that could resolve to the node.
     """
     if listed is None and data is not None and data.peek is not None:
         listed = data.peek.peer_urls.get(data.member_id or 0)
-    known = tuple(listed or ())
-    if not launch.peer_urls or any(same_place(old, new) for old in known for new in launch.peer_urls):
+    registered = tuple(listed or ())
+    if not launch.peer_urls or any(same_place(old, new) for old in registered for new in launch.peer_urls):
         return ()
-    return known if all(_is_elsewhere(url, addresses, launch) for url in known) else ()
+    return registered if all(_is_elsewhere(url, addresses, launch) for url in registered) else ()
 
 
 def _is_elsewhere(url: str, addresses: frozenset[str], launch: Launch) -> bool:
     host, port = place_of(url)
-    if launch.peer_listeners and port not in {place_of(each)[1] for each in launch.peer_listeners}:
+    if launch.peer_listeners and port not in {place_of(listener)[1] for listener in launch.peer_listeners}:
         return True
     try:
         return bool(addresses) and str(ipaddress.ip_address(host)) not in addresses

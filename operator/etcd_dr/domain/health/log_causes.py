@@ -1,31 +1,15 @@
-"""What etcd's log says of why it does not run: one table of causes, for `doctor` and for recoveries.
+"""Patterns that identify the cause of a failure in etcd's log, shared by `doctor` and recoveries.
 
-- Each pattern names the place in etcd, or the thread, that its words come from.
-- A log runs over many starts: lines before the last start, or before etcd was stopped on purpose, count no more for a
-  recovery. Of several findings the last one counts, and damage counts before a cause.
-- A cause counts as long as nothing newer contradicts it (`LogCause.counting`): words with which it is over, a start
-  that went past it, or the silence of a program that would have said it again. A program that has ended says nothing
-  any more, so its last words stand, however old they are; and silence heals no damage. What members and API servers
-  answer now is held against a cause by those who ask them.
-- Damage to the WAL keeps a member from starting and says nothing against its database; only a few lines speak of that.
-- A finding is never the only evidence against a member that answers.
-- Damage is a sentence about data, never the name of a function: out of memory, Go prints what every thread was at.
-- A full disk or a file that may not be opened keeps etcd from its data, too, and is no damage.
-- etcd 3.4 logs plain text unless told otherwise, and many of its words differ.
-  tests/real/test_log_causes.py brings real members to say them.
+- A recovery ignores lines from before the last start or deliberate shutdown. The latest match takes precedence, and
+  data damage takes precedence over other causes.
+- A match stays relevant until later lines supersede it (`LogCause.relevant_lines`). Damage reports and the last
+  messages of a stopped process do not expire with time.
+- Callers check matches against live responses. A log match alone never marks a responding member as faulty.
+- WAL damage prevents startup but does not imply database damage. Full disks and access errors are not damage.
+- Damage patterns must match messages, never function names. Go prints all stack traces when it runs out of memory.
 
-When a line was written, by etcd, the kubelet, Talos or a program of Kubernetes:
-- The journal and container runtimes put an exact time before each line, which counts before the program's own.
-- Programs cut off what they hold for known. klog's `E1222 00:11:40.123456` has no year: it is the last one in which
-  that moment was not still to come, unless by days, as where a clock is wrong. klog and Talos itself tell no zone, and
-  mean UTC where nothing stands before them (a Talos node). The plain text of etcd 3.4 is in a zone that nobody tells:
-  it counts as late as it can be.
-- A line without a readable time is as old as the one before it, since a panic or the rest of a message follows what was
-  said at that moment. At the beginning of a log it is as old as the first line with a time.
-- In a log without any readable time every line counts: a cause that is shown too long costs a look, one that is missed
-  while its symptom lasts costs more.
-- A time that is still to come tells of a clock that was set back, or of one that we do not know: such
-  a line counts, too.
+The comment above a pattern cites the source of its messages. etcd 3.4 logs plain text by default and words many
+messages differently. tests/real/test_log_causes.py checks the patterns against real members.
 """
 
 from __future__ import annotations
@@ -40,20 +24,24 @@ from etcd_dr.domain.findings import Code
 from etcd_dr.domain.text import one_line
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
-# embed/etcd.go, print, and etcdmain/etcd.go where 3.4 logs plain text; pkg/osutil/interrupt_unix.go, HandleInterrupts
+# Sources: embed/etcd.go (print), etcdmain/etcd.go in 3.4, and pkg/osutil/interrupt_unix.go (HandleInterrupts).
 _STARTED = re.compile(
     r"starting an etcd server|etcdmain: etcd Version: |received (\w+ )?signal[;,] shutting down", re.IGNORECASE
 )
-# embed/serve.go, serve, of all versions
+# Source: embed/serve.go (serve), in all versions.
 SERVED = re.compile(r"ready to serve client requests|serving (insecure )?client (requests|traffic)", re.IGNORECASE)
-# zap's levels; Go's runtime, behind what the journal or a container runtime puts before its lines; capnslog's "critical" of 3.4
+# Matches zap's fatal levels, Go runtime crashes (with an optional journal or container runtime prefix), and capnslog's
+# critical level in etcd 3.4.
 _FATAL = re.compile(r'"level":"(fatal|panic)"|^(\d{4}-\S+ (std(out|err) [FP] )?)?(panic|fatal error): | C \| ')
 _LONGEST_LINE = 300
-_COUNTED = timedelta(minutes=5)  # from how far back the lines count of what is still said
-_STARTED_AGAIN = timedelta(minutes=10)  # the kubelet waits for up to five minutes, and then etcd needs a while to fail
-# crypto/x509, verify.go: why a certificate is refused, where the other side says only that it is
+# The minimum time window for counting recurring messages.
+_COUNTED = timedelta(minutes=5)
+# The kubelet backs off for up to five minutes, and etcd then needs some time to fail again.
+_STARTED_AGAIN = timedelta(minutes=10)
+# Matches the specific reason for rejecting a certificate (crypto/x509, verify.go). The remote side sees only a generic
+# error.
 _REASON = re.compile(r"x509: |expired certificate", re.IGNORECASE)
-# errno: what keeps etcd from a sound file
+# Excludes operating system errors that can occur even if the file is intact.
 _SOUND_FILE = (
     r"(?!.*(no space left|quota exceeded|file too large|permission denied|read-only file system|too many open files"
     r"|cannot allocate memory))"
@@ -62,45 +50,45 @@ _KEEP = hint(
     "Do not modify the data directory. Plan a recovery, which moves the data aside before replacing it:",
     ShellCommand("etcd-dr recover plan"),
 )
-# embed/config_logging.go: another client's certificate was refused, which ends no member
+# Rejecting a client's certificate does not stop a member (embed/config_logging.go).
 _OF_OTHERS = re.compile("rejected connection.*(bad certificate|unknown (certificate )?authority)", re.IGNORECASE)
 _MOST_LINES = 3
 _LAST_LINES = 6
 _CRASH = re.compile(r"panic: |fatal error: ")
-"""What a Go program says before the trace of a crash, which is longer than what anybody is shown."""
+"""Matches the line that precedes a Go stack trace. The trace itself is too long to show in full."""
 _DATE = r"\d{4}-\d\d-\d\d"
 _CLOCK = r"\d\d:\d\d:\d\d(?:\.\d+)?"
-_BEHIND_UTC = timedelta(hours=12)  # the westernmost zone, whose clocks show the least
-_YEARS = 9  # 29 February may be that long ago: 1896 to 1904, 2096 to 2104
+_BEHIND_UTC = timedelta(hours=12)  # The westernmost time zone is UTC-12.
+_YEARS = 9  # Leap days can be eight years apart, as in 2096 and 2104.
 _AHEAD = timedelta(days=30)
-"""How far a line may be ahead of the time that we know, before its year is taken for the last one."""
+"""A timestamp without a year is assigned to the previous year if it is more than this far in the future."""
 
 
 class Cause(StrEnum):
-    """What keeps a member down, or what it complains of, that can be removed without touching its data."""
+    """A member problem that can be fixed without replacing the member's data."""
 
     NONE = ""
     CERTIFICATE_EXPIRED = "certificate-expired"
     DISK_FULL = "disk-full"
     NO_SPACE = "no-space"
-    """The alarm NOSPACE: the database reached its quota."""
+    """The NOSPACE alarm is active because the database reached its quota."""
     FALSE_CORRUPT = "false-corrupt"
-    """The alarm CORRUPT, while its hash equals the majority's (etcd-io/etcd#15919, #18274)."""
+    """The CORRUPT alarm is active, but the member's hash matches the majority (etcd-io/etcd#15919, #18274)."""
     MANIFEST_WRONG = "manifest-wrong"
-    """The way etcd is started: flags, files or addresses that do not fit."""
+    """The startup configuration has incorrect flags, files or addresses."""
     ADDRESS_CHANGED = "address-changed"
-    """The others look for it at an address that it does not have any more."""
+    """The member is registered with an address that its node no longer has."""
     FORCES_NEW_CLUSTER = "forces-new-cluster"
-    """It is set to start with --force-new-cluster, which throws every other member out."""
+    """The member is configured with --force-new-cluster, which removes all other members."""
     FILES_GONE = "files-gone"
-    """Its files were deleted under the running process, which serves from what it holds open until it ends."""
+    """The member's files were deleted. The process keeps serving from its open files until it exits."""
     LEARNER_BEHIND = "learner-behind"
     LEARNER_STUCK = "learner-stuck"
 
 
 @dataclass(frozen=True, slots=True)
 class Consequence:
-    """What a cause means for a recovery; one without any is worth showing and decides nothing."""
+    """The effect of a log match on recovery planning. With the default values, the match is only informational."""
 
     cause: Cause = Cause.NONE
     is_damage: bool = False
@@ -116,34 +104,34 @@ SLOW_DISK = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogCause(Code):
-    """A cause with the pattern of its words; case does not matter.
-
-    `summary` is a complete clause that can follow "the etcd log shows that". `next_step` is a hint that may name
-    commands for the node, such as {flags} and {df} (`findings.logs`); `on_talos` is the next step where Talos does by
-    itself what is done by hand elsewhere. `while_running`: counts against a member that runs, too; what does not is
-    over once it has served. `repeated_within`: while it lasts, a program that runs says it again within this time, None
-    where it is said once. `ends`: the words with which it is over. `vague`: those of its words that other causes have,
-    too; they count where no line says more. `for_recovery`: what it means where a member is to be recovered; a recovery
-    overlooks causes without it.
-    """
+    """A finding that is detected by matching a case-insensitive pattern against log lines."""
 
     checked: str = "The end of the etcd log, read from the container's log files, crictl or the journal."
     pattern: str
     summary: str
+    """A clause that completes the sentence "the etcd log shows that"."""
     next_step: str
+    """A hint template. It can contain placeholders for node commands, such as {flags} and {df}."""
     on_talos: str = ""
+    """The hint that replaces `next_step` on Talos, if any."""
     while_running: bool = False
+    """Whether the problem can affect a running member. If not, it is resolved once etcd serves clients."""
     at_least: int = 1
     repeated_within: timedelta | None = timedelta(minutes=5)
+    """The maximum interval between messages while the problem persists, or None if it is logged only once."""
     ends: str = ""
+    """A pattern for messages that show that the problem is resolved."""
     vague: str = ""
+    """A pattern for ambiguous messages, which are ignored if the log has a more specific certificate error."""
     for_recovery: Consequence | None = None
+    """The effect on recovery planning, or None if recoveries ignore this problem."""
 
     def counting(self, log: Sequence[str], *, read_at: datetime | None = None, runs: bool = False) -> Sequence[str]:
-        """Return the end of the log in which nothing contradicts this cause.
+        """Return the trailing log lines in which a match indicates a current problem.
 
-        `read_at` is when it was read, by the clock of its node; None: times are not looked at. `runs`: what wrote it
-        could have said more until then.
+        A problem is resolved by a resolution message, by a successful start, or when its message stops recurring.
+        `read_at` is the node's time when the log was read. If it is None, timestamps are ignored. The age of a message
+        is measured from `read_at` if the process is running, and from the last log entry otherwise.
         """
         if self.ends:
             log = _after_last(re.compile(self.ends, re.IGNORECASE), log)
@@ -151,21 +139,21 @@ class LogCause(Code):
             log = _after_last(SERVED, log)
         if read_at is None or self.repeated_within is None or not any(map(self.names, log)):
             return log
-        within = self.repeated_within if runs else max(self.repeated_within, _STARTED_AGAIN)
+        window = self.repeated_within if runs else max(self.repeated_within, _STARTED_AGAIN)
         until = read_at if runs else last_time(log, read_at=read_at)
         if until is None:
             return log
-        if not any(map(self.names, lines_since(log, until - within, read_at=read_at))):
+        if not any(map(self.names, lines_since(log, until - window, read_at=read_at))):
             return ()
-        return lines_since(log, until - max(within, _COUNTED), read_at=read_at)
+        return lines_since(log, until - max(window, _COUNTED), read_at=read_at)
 
     def lines_of(self, log: Sequence[str], *, read_at: datetime | None = None, runs: bool = False) -> list[str]:
-        """Return the lines that name this cause, as far as they count; none where they are too few."""
+        """Return the relevant lines that match the pattern, or an empty list if there are fewer than `min_matches`."""
         log = self.counting(log, read_at=read_at, runs=runs)
-        found = list(filter(self.names, log))
+        matches = list(filter(self.names, log))
         if self.vague and any(_REASON.search(line) for line in log):
-            found = [line for line in found if not re.search(self.vague, line, re.IGNORECASE)]
-        return found if len(found) >= self.at_least else []
+            matches = [line for line in matches if not re.search(self.vague, line, re.IGNORECASE)]
+        return matches if len(matches) >= self.at_least else []
 
     def names(self, line: str) -> bool:
         return re.search(self.pattern, line, re.IGNORECASE) is not None
@@ -206,8 +194,8 @@ CAUSES: tuple[LogCause, ...] = (
         while_running=True,
         for_recovery=Consequence(),
     ),
-    # bbolt freelist.go and db.go; bbolt#335, etcd-io/etcd#18642. A file that was cut short ends in a memory fault, and a
-    # page of nonsense in an index that is out of range.
+    # Sources: bbolt freelist.go and db.go, bbolt#335 and etcd-io/etcd#18642. A truncated file causes a memory fault,
+    # and a corrupt page causes an out-of-range index.
     LogCause(
         "log.database_damaged",
         "critical",
@@ -215,8 +203,9 @@ CAUSES: tuple[LogCause, ...] = (
         "The usual cause is a power loss or a faulty disk. If the cluster has quorum, replace the member. If quorum "
         "is lost, the damaged database may still be the best source of data. To compare the sources, run `etcd-dr "
         "recover plan`.",
-        pattern=r"freepages: |freelist: .*panic|invalid freelist|page \d+ already freed|invalid database|unexpected page"
-        r"|assertion failed: page|file size too small|invalid page type|open database.*(checksum error|version mismatch)"
+        pattern=r"freepages: |freelist: .*panic|invalid freelist|page \d+ already freed|invalid database"
+        r"|unexpected page|assertion failed: page|file size too small|invalid page type"
+        r"|open database.*(checksum error|version mismatch)"
         r"|unexpected fault address|panic: runtime error: (slice bounds|index) out of range",
         summary="the database is damaged",
         next_step=hint(
@@ -227,9 +216,9 @@ CAUSES: tuple[LogCause, ...] = (
         repeated_within=None,
         for_recovery=Consequence(is_damage=True, spoils_database=True),
     ),
-    # wal/wal.go, wal/decoder.go, raft/log.go; raft/raft.go, validate: a WAL without its first record has no member id. 3.7
-    # ends in a memory fault before that, and only etcdserver/bootstrap.go has said whom it restarts.
-    # etcd puts a damaged snapshot file aside by itself and goes on ("snap: crc mismatch").
+    # Sources: wal/wal.go, wal/decoder.go and raft/log.go. A WAL without its first record has no member ID
+    # (raft/raft.go, validate). etcd 3.7 crashes before that check, so the only sign is the zero cluster ID that
+    # etcdserver/bootstrap.go logs. "snap: crc mismatch" is excluded, because etcd skips damaged snapshot files.
     LogCause(
         "log.wal_damaged",
         "critical",
@@ -276,8 +265,9 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("etcd-dr recover plan"),
         ),
     ),
-    # etcdserver/api/membership/cluster.go, ValidateClusterAndAssignIDs; config/config.go, advertiseMatchesCluster;
-    # cluster_util.go, GetClusterFromRemotePeers, which may have failed for a certificate, too
+    # Sources: etcdserver/api/membership/cluster.go (ValidateClusterAndAssignIDs), config/config.go
+    # (advertiseMatchesCluster) and cluster_util.go (GetClusterFromRemotePeers). The last function also fails on
+    # certificate errors.
     LogCause(
         "log.initial_cluster",
         "critical",
@@ -328,7 +318,7 @@ CAUSES: tuple[LogCause, ...] = (
         ),
         for_recovery=_WRONG_START,
     ),
-    # etcdserver/api/membership/cluster.go, RemoveMember, and ValidateMaxLearnerConfig at a start
+    # Source: etcdserver/api/membership/cluster.go (RemoveMember, and ValidateMaxLearnerConfig at startup).
     LogCause(
         "log.members_wrong",
         "critical",
@@ -361,15 +351,16 @@ CAUSES: tuple[LogCause, ...] = (
         ),
         for_recovery=_WRONG_START,
     ),
-    # etcdserver/version, decideClusterVersion and mustDetectDowngrade; storage/schema, schemaChangesForVersion: 3.6 on a
-    # database that 3.7 has written to
+    # Sources: etcdserver/version (decideClusterVersion, mustDetectDowngrade) and storage/schema
+    # (schemaChangesForVersion). The schema check fails if etcd 3.6 opens a database that 3.7 has written to.
     LogCause(
         "log.downgrade",
         "critical",
         "etcd logs `invalid downgrade` or `server version is lower than determined cluster version`.",
         "Start the newer etcd version again. etcd can be downgraded by only one minor version, and only with "
         "`etcdctl downgrade`.",
-        pattern=r"invalid downgrade(?!.*when downgrade is enabled)|cannot downgrade|server version is lower than determined cluster version"
+        pattern=r"invalid downgrade(?!.*when downgrade is enabled)|cannot downgrade"
+        r"|server version is lower than determined cluster version"
         r"|version \\?\"\d+\.\d+\.\d+\\?\" is not supported",
         summary="the member's etcd version is older than the cluster version",
         next_step=hint(
@@ -379,8 +370,8 @@ CAUSES: tuple[LogCause, ...] = (
         ),
         for_recovery=_WRONG_START,
     ),
-    # not "etcdserver: permission denied", which answers a client without the right; etcdmain/etcd.go of 3.4, identifyDataDir,
-    # does not say why it cannot list it
+    # "etcdserver: permission denied" is excluded, because it is a response to an unauthorized client. etcd 3.4 logs
+    # "error listing data dir" without a reason (etcdmain/etcd.go, identifyDataDir).
     LogCause(
         "log.permission",
         "critical",
@@ -423,9 +414,9 @@ CAUSES: tuple[LogCause, ...] = (
         ),
         for_recovery=Consequence(Cause.DISK_FULL),
     ),
-    # etcdserver/server.go and apply.go: clients are told "mvcc: database space exceeded", and the log has other words. From
-    # 3.6 on a member logs the alarm only where it finds no room for what was agreed on already, and never that it was
-    # disarmed; the database is defragmented before that.
+    # Sources: etcdserver/server.go and apply.go. The log messages differ from the error that clients receive. Since
+    # 3.6, a member logs the alarm only if a committed entry exceeds the quota, and it never logs the disarm.
+    # Defragmentation precedes the disarm, so it also counts as a resolution.
     LogCause(
         "log.quota",
         "critical",
@@ -491,7 +482,7 @@ CAUSES: tuple[LogCause, ...] = (
         while_running=True,
         for_recovery=_WRONG_START,
     ),
-    # crypto/tls, alert.go: "bad certificate" is all that one is told whose certificate the other side refuses
+    # The side whose certificate is rejected receives only "bad certificate" (crypto/tls, alert.go).
     LogCause(
         "log.certificate_authority",
         "critical",
@@ -515,7 +506,7 @@ CAUSES: tuple[LogCause, ...] = (
         vague="bad certificate",
         for_recovery=_WRONG_START,
     ),
-    # crypto/tls, tls.go, X509KeyPair: a file that is there and is not what it should be
+    # The "tls:" errors indicate a file that exists but has invalid contents (crypto/tls, tls.go, X509KeyPair).
     LogCause(
         "log.file_missing",
         "critical",
@@ -547,7 +538,8 @@ CAUSES: tuple[LogCause, ...] = (
         ),
         while_running=True,
     ),
-    # wal/wal.go, syncFile; etcdserver/util.go; etcdserver/raft.go. Reads that fail had waited for a quorum, on any disk.
+    # Sources: wal/wal.go (syncFile), etcdserver/util.go and etcdserver/raft.go. Failed reads are excluded, because they
+    # were waiting for quorum rather than for the disk.
     LogCause(
         "log.slow_disk",
         "warning",
@@ -561,16 +553,18 @@ CAUSES: tuple[LogCause, ...] = (
         at_least=5,
         repeated_within=timedelta(minutes=15),
     ),
-    # etcdserver/api/v3rpc/rpctypes, ErrGRPCLearnerNotReady, as clients are told; membership/cluster.go, AddMember and Recover,
-    # as a learner logs it from some 3.5 on. What ends it is there, too, and in raft.go, switchToConfig; at a restart 3.7 goes
-    # through the old changes without raft, and names nobody who was promoted.
+    # Clients receive ErrGRPCLearnerNotReady (etcdserver/api/v3rpc/rpctypes). Since a 3.5 patch release, a learner also
+    # logs its own role (membership/cluster.go, AddMember and Recover). Promotions are logged by that file and by
+    # raft.go (switchToConfig). On restart, etcd 3.7 replays membership changes without Raft and does not log which
+    # member was promoted.
     LogCause(
         "log.learner",
         "warning",
         "etcd logs `can only promote a learner member which is in sync`.",
         "A learner cannot vote until it is promoted.",
         pattern=r"can only promote a learner member which is in sync|rpc not supported for learner"
-        r'|"local-member-id":"(?P<itself>\w+)","(added|recovered-remote)-peer-id":"(?P=itself)".*-peer-is-learner":true',
+        r'|"local-member-id":"(?P<itself>\w+)","(added|recovered-remote)-peer-id":"(?P=itself)"'
+        r'.*-peer-is-learner":true',
         summary="the member is a learner that has not been promoted",
         next_step=hint(
             "A learner cannot vote. After the learner has caught up with the leader, promote it:",
@@ -605,7 +599,8 @@ CAUSES: tuple[LogCause, ...] = (
 )
 
 
-# pkg/kubelet/images and container runtimes. The kubelet says it again whenever it looks at the pod: every ten to fifteen seconds.
+# Sources: pkg/kubelet/images and the container runtimes. The kubelet repeats the message on each pod sync, every 10 to
+# 15 seconds.
 NO_IMAGE = LogCause(
     "log.image",
     "critical",
@@ -625,41 +620,48 @@ NO_IMAGE = LogCause(
 
 
 def fill_hint(template: str, values: Mapping[str, object]) -> str:
-    """Return a hint with its `{placeholders}` filled in. In a command, each line of a value becomes a separate command."""
-    return hint(
-        *(
-            ShellCommand(part.text.format_map(values)) if isinstance(part, ShellCommand) else part.format_map(values)
-            for part in hint_parts(template)
-        )
-    )
+    """Fill in the `{placeholders}` in a hint template.
+
+    Within a command, each line of a multiline value becomes a separate command.
+    """
+    parts: list[str | ShellCommand] = []
+    for part in hint_parts(template):
+        if isinstance(part, ShellCommand):
+            parts.append(ShellCommand(part.text.format_map(values)))
+        else:
+            parts.append(part.format_map(values))
+    return hint(*parts)
 
 
 def since_last_start(log: Sequence[str]) -> Sequence[str]:
-    """Return the lines after the last start, or after the last stop that was asked for."""
+    """Return the log lines after etcd's most recent start or deliberate shutdown."""
     return _after_last(_STARTED, log)
 
 
 def has_served(log: Sequence[str]) -> bool:
-    """Whether etcd came to answer clients after its last start."""
+    """Return whether etcd has served clients since its last start."""
     return any(SERVED.search(line) for line in since_last_start(log))
 
 
 def end_of_last_start(log: Sequence[str]) -> str:
-    """Return the line with which etcd ended at its last start; empty where it served, or did not say."""
+    """Return the fatal error from etcd's last start, or an empty string if it served clients or logged no error."""
     if has_served(log):
         return ""
     return next((one_line(line)[:_LONGEST_LINE] for line in since_last_start(log) if _FATAL.search(line)), "")
 
 
-def _after_last(mark: re.Pattern[str], log: Sequence[str]) -> Sequence[str]:
-    """Return the lines after the last one with this mark; all where none has it."""
-    marks = [number for number, line in enumerate(log) if mark.search(line)]
-    return log[marks[-1] + 1 :] if marks else log
+def _after_last(pattern: re.Pattern[str], log: Sequence[str]) -> Sequence[str]:
+    """Return the lines after the last match of `pattern`, or all lines if there is no match."""
+    indexes = [index for index, line in enumerate(log) if pattern.search(line)]
+    return log[indexes[-1] + 1 :] if indexes else log
 
 
 @dataclass(frozen=True, slots=True)
 class LogFinding:
-    """One line that says something. `spoils_database`: the damage is in the database itself, not beside it."""
+    """A log line that matches a known problem.
+
+    `is_database_damage` distinguishes damage to the database from damage to other files, such as the WAL.
+    """
 
     line: str
     meaning: str
@@ -673,32 +675,41 @@ _FOR_RECOVERY = tuple((cause, cause.for_recovery) for cause in (*CAUSES, NO_IMAG
 
 
 def read_log(log_tail: Sequence[str], *, read_at: datetime | None = None, runs: bool = False) -> tuple[LogFinding, ...]:
-    """Return the findings in the lines, the last line first; `read_at` and `runs` as in `LogCause.counting`."""
+    """Return the log findings that are relevant to a recovery, newest first.
+
+    See `LogCause.relevant_lines` for `read_at` and `is_running`.
+    """
     log = since_last_start(log_tail)
-    named: dict[int, LogFinding] = {}
-    for cause, what in reversed(_FOR_RECOVERY):  # where a line names several, the first one counts
-        counting = cause.counting(log, read_at=read_at, runs=runs)
-        for number, line in enumerate(counting, start=len(log) - len(counting)):
+    findings_by_index: dict[int, LogFinding] = {}
+    # Iterate in reverse, so that the first cause in the table wins if a line matches several.
+    for cause, impact in reversed(_FOR_RECOVERY):
+        lines = cause.counting(log, read_at=read_at, runs=runs)
+        for index, line in enumerate(lines, start=len(log) - len(lines)):
             if cause.names(line) and not _OF_OTHERS.search(line):
-                shown = one_line(line)[:_LONGEST_LINE]
-                named[number] = LogFinding(
-                    shown, cause.summary, what.cause, what.is_damage, what.is_removed, what.spoils_database
+                excerpt = one_line(line)[:_LONGEST_LINE]
+                findings_by_index[index] = LogFinding(
+                    excerpt, cause.summary, impact.cause, impact.is_damage, impact.is_removed, impact.spoils_database
                 )
-    return tuple(named[number] for number in sorted(named, reverse=True))
+    return tuple(findings_by_index[index] for index in sorted(findings_by_index, reverse=True))
 
 
 def log_end(log_tail: Sequence[str]) -> str:
-    """Return the end of a log, as lines to follow a sentence: those with findings, else what a crash
-    begins with, else the last ones."""
-    said = [finding.line for finding in read_log(log_tail)][:_MOST_LINES]
-    crash = next((place for place in reversed(range(len(log_tail))) if _CRASH.match(log_tail[place])), len(log_tail))
-    last = log_tail[crash : crash + _LAST_LINES] or log_tail[-_LAST_LINES:]
-    lines = said[::-1] or [one_line(line)[:_LONGEST_LINE] for line in last]
+    """Return a log excerpt to append to an error message.
+
+    The excerpt shows the lines that match known problems. If there are no matches, it shows the start of the last
+    crash, or else the last few lines.
+    """
+    matches = [finding.line for finding in read_log(log_tail)][:_MOST_LINES]
+    crash_index = next(
+        (index for index in reversed(range(len(log_tail))) if _CRASH.match(log_tail[index])), len(log_tail)
+    )
+    fallback = log_tail[crash_index : crash_index + _LAST_LINES] or log_tail[-_LAST_LINES:]
+    lines = matches[::-1] or [one_line(line)[:_LONGEST_LINE] for line in fallback]
     return "".join(["\nThe log ends with:", *(f"\n> {line}" for line in lines)]) if lines else ""
 
 
 def find_damage(findings: Sequence[LogFinding]) -> LogFinding | None:
-    """Return the last line that says that the data cannot be used."""
+    """Return the first finding that reports damaged data, or None."""
     return next((finding for finding in findings if finding.is_damage), None)
 
 
@@ -707,77 +718,89 @@ def find_removal(findings: Sequence[LogFinding]) -> LogFinding | None:
 
 
 def find_hints(findings: Sequence[LogFinding]) -> tuple[LogFinding, ...]:
-    """Return what is worth showing and decides nothing."""
-    return tuple(c for c in findings if not (c.is_damage or c.is_removed or c.cause))
+    """Return the findings that are shown to the user but do not affect recovery planning."""
+    return tuple(finding for finding in findings if not (finding.is_damage or finding.is_removed or finding.cause))
 
 
 def find_cause(findings: Sequence[LogFinding]) -> LogFinding | None:
-    """Return the last line that names a cause."""
+    """Return the first finding that identifies a fixable cause, or None."""
     return next((finding for finding in findings if finding.cause), None)
 
 
-def _in_utc(said: str) -> datetime:
-    return datetime.fromisoformat(said).replace(tzinfo=UTC)
+def _in_utc(text: str) -> datetime:
+    return datetime.fromisoformat(text).replace(tzinfo=UTC)
 
 
-def _of_klog(found: re.Match[str], read_at: datetime) -> datetime:
-    month = int(found[1])
-    day = int(found[2])
-    clock = found[3]
+def _of_klog(match: re.Match[str], read_at: datetime) -> datetime:
+    """Parse a klog timestamp, such as `E1222 00:11:40.123456`, which has no year or time zone.
+
+    Assumes UTC and the most recent year in which the time is not in the future, allowing for clock skew.
+    """
+    month = int(match[1])
+    day = int(match[2])
+    clock = match[3]
     latest = (read_at + _AHEAD).astimezone(UTC)
     for year in range(latest.year, latest.year - _YEARS, -1):
         try:
-            written = _in_utc(f"{year}-{month:02}-{day:02}T{clock}")
-        except ValueError:  # no leap year
+            timestamp = _in_utc(f"{year}-{month:02}-{day:02}T{clock}")
+        except ValueError:  # February 29 does not exist in this year.
             continue
-        if written <= latest:
-            return written
-    raise ValueError(found[0])
+        if timestamp <= latest:
+            return timestamp
+    raise ValueError(match[0])
 
 
 _FORMATS: tuple[tuple[re.Pattern[str], Callable[[re.Match[str], datetime], datetime]], ...] = (
-    # the journal as we ask for it, container runtimes, zap's console encoder (Talos' controllers)
-    (re.compile(rf"^({_DATE}T{_CLOCK}(?:Z|[+-]\d\d:?\d\d))"), lambda found, _: datetime.fromisoformat(found[1])),
-    # zap's JSON encoder, as etcd from 3.5 on has it; other programs' JSON and logfmt
+    # The journal, container runtimes and zap's console encoder (Talos controllers). This prefix is exact, so it takes
+    # precedence over the program's own timestamp.
+    (re.compile(rf"^({_DATE}T{_CLOCK}(?:Z|[+-]\d\d:?\d\d))"), lambda match, _: datetime.fromisoformat(match[1])),
+    # zap's JSON encoder (etcd 3.5 and later), and the JSON and logfmt output of other programs.
     (
         re.compile(rf'(?:"ts":|"time":|\btime=)"({_DATE}T{_CLOCK}(?:Z|[+-]\d\d:?\d\d))"'),
-        lambda found, _: datetime.fromisoformat(found[1]),
+        lambda match, _: datetime.fromisoformat(match[1]),
     ),
-    # component-base/logs/json: the kubelet on Talos
-    (re.compile(r'"ts":(\d{12,13}(?:\.\d+)?)\b'), lambda found, _: datetime.fromtimestamp(float(found[1]) / 1000, UTC)),
-    # klog/v2, header; the kubelet's first lines, before it knows its settings, are always such ones
+    # component-base/logs/json, which the kubelet uses on Talos.
+    (re.compile(r'"ts":(\d{12,13}(?:\.\d+)?)\b'), lambda match, _: datetime.fromtimestamp(float(match[1]) / 1000, UTC)),
+    # The klog/v2 header. The kubelet always uses this format until it has loaded its configuration.
     (re.compile(rf"^[IWEF](\d\d)(\d\d) ({_CLOCK})\s"), _of_klog),
-    # machined, by Go's log, which may stand behind the name of its program
-    (re.compile(rf"^(?:\[\w+\] )?(\d{{4}}/\d\d/\d\d {_CLOCK}) "), lambda found, _: _in_utc(found[1].replace("/", "-"))),
-    # coreos/pkg/capnslog, PrettyFormatter
-    (re.compile(rf"^({_DATE} {_CLOCK}) [A-Z] \| "), lambda found, _: _in_utc(found[1]) + _BEHIND_UTC),
+    # Go's log package, with an optional program name prefix. machined on Talos uses this format in UTC.
+    (re.compile(rf"^(?:\[\w+\] )?(\d{{4}}/\d\d/\d\d {_CLOCK}) "), lambda match, _: _in_utc(match[1].replace("/", "-"))),
+    # etcd 3.4 (coreos/pkg/capnslog, PrettyFormatter). The time zone is unknown, so assume the latest possible time.
+    (re.compile(rf"^({_DATE} {_CLOCK}) [A-Z] \| "), lambda match, _: _in_utc(match[1]) + _BEHIND_UTC),
 )
 
 
 def time_of(line: str, *, read_at: datetime) -> datetime | None:
-    """Return when a line was written, None where it does not tell. `read_at` is when it was read, by
-    the clock of its node."""
-    for pattern, read in _FORMATS:
-        if found := pattern.search(line):
+    """Return the timestamp of a log line, or None if it has no valid timestamp.
+
+    `read_at` is the node's time when the log was read. It is used to infer a missing year.
+    """
+    for pattern, parse in _FORMATS:
+        if match := pattern.search(line):
             try:
-                return read(found, read_at)
-            except (ValueError, OverflowError):  # digits that are no date
+                return parse(match, read_at)
+            except (ValueError, OverflowError):  # The digits are not a valid date.
                 return None
     return None
 
 
-def lines_since(log: Sequence[str], moment: datetime, *, read_at: datetime) -> Sequence[str]:
-    """Return the lines after the last one that is older than this moment, with what belongs to that one."""
+def lines_since(log: Sequence[str], cutoff: datetime, *, read_at: datetime) -> Sequence[str]:
+    """Return the lines that follow the last log entry older than `cutoff`.
+
+    A line without a timestamp, such as part of a stack trace, belongs to the preceding entry, or to the first entry if
+    it starts the log. Future timestamps count as recent, because the clock may have been set back. If no line has a
+    timestamp, all lines are returned, because missing a current problem is worse than reporting an old one.
+    """
     times = [time_of(line, read_at=read_at) for line in log]
-    older = [number for number, time in enumerate(times) if time is not None and time < moment]
+    older = [index for index, time in enumerate(times) if time is not None and time < cutoff]
     if not older:
         return log
-    begin = older[-1] + 1
-    while begin < len(log) and times[begin] is None:
-        begin += 1
-    return log[begin:]
+    start = older[-1] + 1
+    while start < len(log) and times[start] is None:
+        start += 1
+    return log[start:]
 
 
 def last_time(log: Sequence[str], *, read_at: datetime) -> datetime | None:
-    """Return when its writer said the last thing, None where no line tells."""
+    """Return the last timestamp in the log, or None if no line has a timestamp."""
     return next((time for line in reversed(log) if (time := time_of(line, read_at=read_at)) is not None), None)

@@ -1,22 +1,23 @@
-"""Who belongs to a cluster and who votes, where etcd's own records contradict each other.
+"""Advice for repairing inconsistent etcd membership records.
 
-etcd keeps its members several times, and up to 3.7 these may differ for years without anybody noticing:
+etcd keeps three membership records. Up to 3.7, they can disagree for years without symptoms:
 
-| record | where | who believes it | | --- | --- | --- | | the member list | 3.4 and 3.5: the v2 store; from 3.6 on the
-bucket `members` of the database | MemberList, Status, people | | the bucket `members` | the database; unused by 3.4 and
-3.5 | 3.6 and newer | | raft's configuration | the log; since 3.5 also `meta/confState` of the database | elections and
-commits: it alone counts votes |
+- The member list, which MemberList and Status report. etcd 3.4 and 3.5 read it from the v2 store.
+- The database's `members` bucket, which etcd 3.6 and later use as the member list.
+- The Raft configuration in the WAL and, since 3.5, in `meta/confState`. Only this record determines who votes.
 
-- A learner whose address was changed on 3.4 or 3.5 is a voter in the member list for ever (`member update` sends its
-  addresses alone), never votes, and cannot be promoted. Raft's configuration knows, and its own gauge
-  `etcd_server_is_learner` if it joined from the log.
-- One that was promoted on 3.5.1 to 3.5.19 stays a learner in the bucket (etcd-io/etcd#19557).
-- `etcdctl snapshot restore` of 3.4 leaves the members of before in the bucket, as `--force-new-cluster` does before
-  3.5.22 (etcd-io/etcd#20967).
-- No later change of the cluster takes any of that back: an id is never used again. So an old database
-  proves it as well.
-- A restore by 3.5 or newer writes the bucket anew and leaves raft's configuration of before in `meta`: that one has
-  members that the bucket lacks, and does not count.
+The known causes of inconsistencies are:
+
+- On 3.4 and 3.5, `member update` drops the learner flag. The learner is then listed as a voter, but never votes and
+  cannot be promoted. The Raft configuration stays correct, as does the member's `etcd_server_is_learner` metric if it
+  joined by replaying the log.
+- A learner promoted on 3.5.1 to 3.5.19 remains a learner in the bucket (etcd-io/etcd#19557).
+- `etcdctl snapshot restore` in 3.4 and `--force-new-cluster` before 3.5.22 leave the old members in the bucket
+  (etcd-io/etcd#20967).
+
+Member IDs are never reused, so later membership changes do not fix these errors, and an old database is valid evidence.
+A restore with 3.5 or later rewrites the bucket but keeps the old `meta/confState`. A Raft configuration with members
+that the bucket lacks is therefore ignored.
 """
 
 from __future__ import annotations
@@ -46,9 +47,10 @@ _JOIN_ANEW = hint(
 
 @dataclass(frozen=True, slots=True)
 class MembershipAdvice:
-    """What one kind of wrong record means, and what to do about it. `next_step` is a hint.
+    """An explanation and a repair hint for one kind of incorrect membership record.
 
-    `is_note`: it does no harm before an upgrade that is far off, as on 3.4: each snapshot would warn of it for years.
+    `is_informational` is true if the error is harmless until a future upgrade. Without this distinction, every snapshot
+    of an etcd 3.4 cluster could produce a warning for years.
     """
 
     is_really: Misrecorded
@@ -64,30 +66,36 @@ def advise(
     version: EtcdVersion | None,
     commands: Platform = _ANY_PLATFORM,
 ) -> tuple[MembershipAdvice, ...]:
-    """Return what is to be said of a database, whose member is `owner` and runs this release; None: not known."""
-    found = tuple(misrecorded)
-    names = {kind: [each.said for each in found if each.is_really is kind] for kind in Misrecorded}
+    """Return advice for each kind of incorrect membership record in a database.
+
+    `owner` is the member that the database belongs to. If its `version` is None, etcd 3.5 is assumed.
+    """
+    members = tuple(misrecorded)
     minor = version.minor_line if version is not None else (3, 5)
-    return tuple(
-        MembershipAdvice(kind, _MEANINGS[kind].format(owner=owner, names=", ".join(names[kind])), next_step, is_note)
-        for kind, next_step, is_note in (
-            (Misrecorded.REMOVED, _clear_removed(minor, commands), minor < (3, 5)),
-            (Misrecorded.LEARNER, _JOIN_ANEW, False),
-            (Misrecorded.VOTER, _restart_twice(commands) if minor < (3, 6) else _CORRECTED_AT_A_START, True),
-        )
-        if names[kind]
+    remedies = (
+        (Misrecorded.REMOVED, _clear_removed(minor, commands), minor < (3, 5)),
+        (Misrecorded.LEARNER, _JOIN_ANEW, False),
+        (Misrecorded.VOTER, _restart_twice(commands) if minor < (3, 6) else _CORRECTED_AT_A_START, True),
     )
 
+    advice = []
+    for kind, next_step, is_informational in remedies:
+        names = [member.said for member in members if member.is_really is kind]
+        if names:
+            summary = _MEANINGS[kind].format(owner=owner, names=", ".join(names))
+            advice.append(MembershipAdvice(kind, summary, next_step, is_informational))
+    return tuple(advice)
 
-def _clear_removed(minor: tuple[int, int], commands: Platform) -> str:
-    """Return the cure on a minor.
 
-    3.6 removes a member from the v2 store as well, and ends where that lacks it (storev2.go,
-    mustDeleteMemberFromStore). A raft snapshot that 3.6 writes has all members of the database, and the next start
-    reads the v2 store from there. From then on 3.6 can remove them, and 3.5 takes them for members, too: it clears
-    nothing any more.
+def _clear_removed(minor: tuple[int, int], platform: Platform) -> str:
+    """Return a hint for removing stale members from the database on the given etcd version.
+
+    etcd 3.6 also deletes a removed member from the v2 store and crashes if it is missing there (storev2.go,
+    mustDeleteMemberFromStore). A Raft snapshot written by 3.6 includes all members in the database, and the next start
+    loads the v2 store from that snapshot. After that, 3.6 can remove the stale members safely, but 3.5 treats them as
+    real members and no longer cleans them up.
     """
-    remove = commands.remove_member("ID")
+    remove = platform.remove_member("ID")
     if minor >= (3, 7):
         return hint(
             "If the cluster has quorum, remove each of these members by ID:",
@@ -101,12 +109,12 @@ def _clear_removed(minor: tuple[int, int], commands: Platform) -> str:
             "fail to restart. Take a snapshot first:",
             ShellCommand("etcd-dr snapshot save"),
             "Next, make every member write a new raft snapshot, which will include the stale members.",
-            commands.renew_raft_snapshots(),
+            platform.renew_raft_snapshots(),
             "Wait until every member has written a new raft snapshot. Then remove each stale member by ID:",
             ShellCommand(remove),
         )
     return hint(
-        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(commands)}, one member at a time. "
+        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(platform)}, one member at a time. "
         "These releases remove stale members from the database at startup. If a member already runs one of them, a "
         "restart is enough.",
         _WAIT_FOR_EACH,
@@ -117,13 +125,13 @@ def _clear_removed(minor: tuple[int, int], commands: Platform) -> str:
     )
 
 
-def _repairing(commands: Platform) -> str:
-    return f"etcd 3.5.26 or a later 3.5 release{commands.releases_with('3.5.26')}"
+def _repairing(platform: Platform) -> str:
+    return f"etcd 3.5.26 or a later 3.5 release{platform.releases_with('3.5.26')}"
 
 
-def _restart_twice(commands: Platform) -> str:
+def _restart_twice(platform: Platform) -> str:
     return hint(
-        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(commands)}, one member at a time.",
+        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(platform)}, one member at a time.",
         _WAIT_FOR_EACH,
         "After all members are upgraded, restart the affected members again. Only these releases correct the "
         "membership record in the database, and only at startup.",

@@ -1,7 +1,6 @@
-"""Everything that is known before an upgrade: what comes, what runs, and what each member's next start will go by.
+"""The input of the upgrade rules: the current and target versions, and each member's files and settings.
 
-What could not be looked at is as much a part of it as the rest: `unseen` lists it, and without that
-nothing is called sound.
+Anything that could not be inspected is recorded too, so that an incomplete check is never reported as safe.
 """
 
 from __future__ import annotations
@@ -24,20 +23,21 @@ from etcd_dr.domain.stored_membership import MisrecordedMember
 
 SETTINGS = "settings"
 PLACES = (*FILES, SETTINGS)
-"""What a start goes by."""
+"""The sources that etcd reads at startup."""
 PROGRAM_OF = "program-before-upgrade/"
-"""Begins the labels of a snapshot that name the program or image that a node ran then."""
+"""The prefix of the snapshot labels that record each node's etcd binary or image before an upgrade."""
 BELIEVES_ITS_DATABASE: Minor = (3, 6)
-"""The first minor that takes the member list of its database for the members of the cluster."""
+"""The first minor version that reads the cluster membership from the database."""
 
 
 @dataclass(frozen=True, slots=True)
 class SurveyedMember:
-    """What is known of one member. `member_id` None: it is not known which member a file is of.
+    """The information collected about one member before an upgrade.
 
-    `running` is the release that answers, `settings` what its node starts it with, `program` its image or program
-    there. `unseen` says of each place why it was not looked at. `node` is the name of its node in the configuration or
-    its address, empty where none was reached.
+    - `member_id` is None for a file that cannot be attributed to a member.
+    - `running` is the version that the member reports, and `program` is its image or binary.
+    - `uninspected` maps each source that could not be inspected to the reason.
+    - `node` is the node's configured name or address. It is empty if no node was reached.
     """
 
     label: str
@@ -51,29 +51,28 @@ class SurveyedMember:
 
     @property
     def places(self) -> Mapping[str, str]:
-        """Each place with why it was not read; empty where it was."""
-        unread = self.records.unread if self.records is not None else {}
-        return {place: self.unseen.get(place) or unread.get(place, "") for place in PLACES}
+        """The error message for each startup source, or an empty string for a source that was read successfully."""
+        read_errors = self.records.unread if self.records is not None else {}
+        return {source: self.unseen.get(source) or read_errors.get(source, "") for source in PLACES}
 
     @property
     def seen(self) -> list[str]:
-        return [place for place, why in self.places.items() if not why]
+        return [source for source, reason in self.places.items() if not reason]
 
     def with_database(self, database: DatabasePeek) -> SurveyedMember:
-        """Return it with what its database says after all."""
+        """Return a copy with the given database metadata, clearing any earlier error from reading the database."""
         records = self.records or MemberRecords(self.member_id)
-        unread, unseen = (
-            {k: why for k, why in each.items() if k != DATABASE} for each in (records.unread, self.unseen)
-        )
-        return replace(self, records=replace(records, database=database, unread=unread), unseen=unseen)
+        read_errors = {source: reason for source, reason in records.unread.items() if source != DATABASE}
+        uninspected = {source: reason for source, reason in self.unseen.items() if source != DATABASE}
+        return replace(self, records=replace(records, database=database, unread=read_errors), unseen=uninspected)
 
 
 @dataclass(frozen=True, slots=True)
 class KeptSnapshot:
-    """A proven snapshot that leads back: pinned, of the minor that ran before, and of the same members.
+    """A pinned, verified snapshot for rolling back an upgrade.
 
-    It needs no record of its own: its manifest and its labels say all of this. `programs` are those
-    that ran then, by node.
+    It must have the previous minor version and the same members. All fields come from the snapshot's manifest and
+    labels, so no separate record is stored. `programs` maps each node to its previous etcd binary or image.
     """
 
     id: str
@@ -86,37 +85,51 @@ class KeptSnapshot:
 
     @classmethod
     def of(cls, snapshot: Snapshot) -> KeptSnapshot | None:
-        """Return it where it is known which etcd it is of."""
-        of = snapshot.manifest
+        """Return the rollback details of a snapshot, or None if its etcd version is unknown."""
+        manifest = snapshot.manifest
+        version = EtcdVersion.parse(manifest.source.etcd_version or "")
+        if version is None:
+            return None
+
         labels = snapshot.summary.labels
-        version = EtcdVersion.parse(of.source.etcd_version or "")
-        programs = {name.removeprefix(PROGRAM_OF): labels[name] for name in labels if name.startswith(PROGRAM_OF)}
-        members = frozenset(member.id for member in of.topology)
-        facts = (of.database.revision, members, programs, snapshot.is_encrypted)
-        return cls(of.id, snapshot.taken_at, version, *facts) if version is not None else None
+        return cls(
+            id=manifest.id,
+            taken_at=snapshot.taken_at,
+            version=version,
+            revision=manifest.database.revision,
+            members=frozenset(member.id for member in manifest.topology),
+            programs={name.removeprefix(PROGRAM_OF): labels[name] for name in labels if name.startswith(PROGRAM_OF)},
+            is_encrypted=snapshot.is_encrypted,
+        )
 
 
 def find_kept(catalogue: Catalogue, *, minor: Minor | None) -> KeptSnapshot | None:
-    """Return the newest snapshot that leads back to a minor; None: to any."""
-    kept = (KeptSnapshot.of(snapshot) for snapshot in catalogue.snapshots if snapshot.is_pinned and snapshot.is_proven)
-    fitting = (each for each in kept if each and minor in (None, each.version.minor_line))
-    return max(fitting, key=lambda each: each.taken_at, default=None)
+    """Return the newest pinned, verified snapshot of an etcd minor version, or of any version if `minor` is None."""
+    candidates = (
+        KeptSnapshot.of(snapshot) for snapshot in catalogue.snapshots if snapshot.is_pinned and snapshot.is_proven
+    )
+    matching = (candidate for candidate in candidates if candidate and minor in (None, candidate.version.minor_line))
+    return max(matching, key=lambda candidate: candidate.taken_at, default=None)
 
 
 def live_members(cluster: ClusterRound, running: EtcdVersion) -> tuple[Member, ...] | None:
-    """Return the cluster's own member list where it counts: 3.6 and newer show what their database says."""
-    listed = cluster.view.shown
-    return listed.members if listed is not None and running.minor_line < BELIEVES_ITS_DATABASE else None
+    """Return the live member list for comparison with the databases, or None if it is unavailable.
+
+    Also returns None for etcd 3.6 and later, because their member list comes from the database itself.
+    """
+    member_list = cluster.view.shown
+    return member_list.members if member_list is not None and running.minor_line < BELIEVES_ITS_DATABASE else None
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True)  # `cached_property` does not work with slots.
 class UpgradeSurvey:
-    """`running` is the lowest release of the members, or the one that a file was written by; without
-    `knows_patch` only its minor counts.
+    """The information collected about a cluster before an upgrade.
 
-    `asked` is what the user wrote behind --to. `cluster` None: no member was asked. `kept` is the snapshot that leads
-    back; `has_store`: there is a store to keep one in. `unasked` are things of the cluster as a whole that could not be
-    looked at, each with its reason. No `slots`: what databases are wrong about is worked out once.
+    - `running` is the lowest member version, or the version that wrote the inspected file. Its patch number is
+      meaningful only if `is_patch_known` is true.
+    - `requested_version` is the value of --to.
+    - `cluster` is None if no member was queried.
+    - `skipped_checks` maps each cluster-wide check that could not run to the reason.
     """
 
     coming: ComingEtcd
@@ -132,21 +145,21 @@ class UpgradeSurvey:
 
     @property
     def minors(self) -> tuple[Minor, ...]:
-        """The minors that the upgrade comes to; none where only the patch changes."""
+        """The new minor versions up to and including the target. Empty for a patch upgrade."""
         return minors_between(self.running.minor_line, self.coming.minor)
 
     @property
     def runs(self) -> str:
-        """What runs now, as far as it is known."""
+        """The current version for display, without the patch number if that is unknown."""
         return str(self.running) if self.knows_patch else minor_text(self.running.minor_line)
 
     def reaches(self, *minor: int) -> bool:
-        """Whether a minor begins with this upgrade."""
+        """Return whether the upgrade moves from an earlier minor version to this version or a later one."""
         return minor in self.minors
 
     @property
     def ends_at_own_requests(self) -> bool:
-        """Whether the coming release ends at v2 requests that 3.5 itself left in the log: 3.7.0 to 3.7.3."""
+        """Whether the target is etcd 3.7.0 to 3.7.3, which crashes on the internal v2 requests in a 3.5 WAL."""
         return self.reaches(3, 7) and self.coming.is_before(4)
 
     @property
@@ -155,29 +168,42 @@ class UpgradeSurvey:
 
     @cached_property
     def misrecorded(self) -> Sequence[tuple[SurveyedMember, tuple[MisrecordedMember, ...]]]:
-        """The members whose database is wrong about some, each with these. One that answers belongs to the cluster."""
-        answering = {status.member_id for _, status in self.cluster.view.statuses} if self.cluster is not None else ()
-        found = (
-            (member, tuple(each for each in wrong if not (each.is_removed and each.id in answering)))
-            for member in self.members
-            if member.records is not None and (wrong := member.records.misrecorded(self.live))
-        )
-        return [(member, wrong) for member, wrong in found if wrong]
+        """The members whose databases have incorrect membership records, each paired with those records.
+
+        A member that responds is part of the cluster, so it is never reported as removed.
+        """
+        statuses = self.cluster.view.statuses if self.cluster is not None else ()
+        reachable_ids = {status.member_id for _, status in statuses}
+
+        result = []
+        for member in self.members:
+            if member.records is None:
+                continue
+            entries = member.records.misrecorded(self.live)
+            incorrect = tuple(entry for entry in entries if not (entry.is_removed and entry.id in reachable_ids))
+            if incorrect:
+                result.append((member, incorrect))
+        return result
 
     @cached_property
     def removed_ids(self) -> frozenset[int]:
-        """Members that databases have, and 3.6 lists, and that are none: they have no node, and
-        nobody can bring them back."""
-        return frozenset(each.id for _, wrong in self.misrecorded for each in wrong if each.is_removed)
+        """The IDs of removed members that remain in a database.
+
+        etcd 3.6 lists these members, but they have no node and cannot be started.
+        """
+        return frozenset(entry.id for _, entries in self.misrecorded for entry in entries if entry.is_removed)
 
     @property
     def unseen(self) -> Iterator[tuple[str, str, str]]:
-        """Yield what was not looked at: the member (empty: the cluster), the place, and why."""
-        yield from (("", thing, why) for thing, why in self.unasked.items())
+        """Yield (member, source, reason) for everything that could not be inspected.
+
+        The member is an empty string for cluster-wide checks.
+        """
+        yield from (("", check, reason) for check, reason in self.unasked.items())
         for member in self.members:
             if member.member_id not in self.removed_ids:
-                yield from ((member.label, place, why) for place, why in member.places.items() if why)
+                yield from ((member.label, source, reason) for source, reason in member.places.items() if reason)
 
 
 upgrade_rule = rules_on(UpgradeSurvey)
-"""On an upgrade that is planned."""
+"""The decorator that defines a rule for a planned upgrade."""

@@ -1,22 +1,12 @@
-"""One cluster, worked out from what the endpoints said: who is who, which list counts, who does not belong.
+"""Combines the responses of individual endpoints into one view of the cluster.
 
-- The cluster that counts is the expected one (the store's marker) if an endpoint answers for it, else the one most
-  endpoints answer for; a tie goes to the one with a leader, then to the smaller id, and `is_certain` is false.
-- Members of one id may still be two clusters: one that lost its data and began anew with its old flags has its old ids.
-  It leads itself, knows none of the others, and has less than they have; it counts as foreign.
-- The member list that counts is that of the member which applied most (then: of the newest term): lists change
-  through the log, so who applied more knows the newer list.
-- That list may be wrong about a vote (domain/health/membership.py). Raft's own word counts, and `disputed` names both;
-  `shown` is the list as it came.
-- An endpoint belongs to the member that advertises its host and port; of two that lead to one member, the first that
-  answers speaks for it. One that nobody advertises and that is silent may still be another name, another address or the
-  node of a member that does not answer. Where that can be one member only, it is that one's: a member that is down is
-  one row, and one finding. Of members that answer nothing is guessed: a silent endpoint beside them is one too many,
-  and is shown as such.
-- A gRPC proxy represents the member that responded through it only if that member was not reached directly.
-- Faults of this machine say nothing about the members: files that cannot be used, a Kubernetes API that does not lead
-  to their pods, and a client certificate of ours that is not valid at this time, which every member refuses.
-- The alarm list needs quorum; without it a member's status still names the alarms.
+- If endpoints report different cluster IDs, an ID in the store's marker is preferred, followed by the most common ID.
+  Ties go to a cluster with a leader and then to the lower ID.
+- The member list comes from the member with the highest applied index and then the highest term, because membership
+  changes are applied through the Raft log.
+- If the list contradicts Raft about a member's role, Raft takes precedence (see domain/health/membership.py).
+- If several endpoints reach the same member, the first responding endpoint represents it. A gRPC proxy represents a
+  member only if that member was not reached directly.
 """
 
 from __future__ import annotations
@@ -39,25 +29,26 @@ OUR_FAULTS = (ConfigError.code, MemberNotAsked.code)
 
 Place = tuple[str, int | None]
 _Votes = Mapping[int, tuple[bool, VoteWitness]]
-"""Whether a member votes, and who says so; of those whom nothing but the member list tells of there is no entry."""
-NO_LEADER = "RAFT NO LEADER"  # the reason of /health, which needs no login (server/etcdserver/api/etcdhttp)
-# Status carries an alarm as the text of its message; protobuf varies the blank space (maintenance.go, Status).
+"""Maps a member ID to (is voter, source of the evidence), if there is evidence other than the member list."""
+# The reason that /health reports, without authentication, if there is no leader (server/etcdserver/api/etcdhttp).
+NO_LEADER = "RAFT NO LEADER"
+# Status reports alarms in protobuf text format, whose whitespace varies (maintenance.go, Status).
 _ALARM_TEXT = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
 
 
 def same_place(left: str, right: str) -> bool:
-    """Tell whether two URLs name the same host and port; the scheme does not matter."""
+    """Return whether two URLs have the same host and port, ignoring the scheme."""
     return place_of(left) == place_of(right)
 
 
 def place_of(url: str) -> Place:
-    """Return the host and port of a URL; no port where it names none, or one that cannot be.
+    """Return the normalized host and port of a URL. The port is None if it is missing or invalid.
 
-    A Talos node (`talos://HOST:50000`) stands for the member on it, whose clients' port is always etcd's own.
+    A Talos URL (`talos://HOST:50000`) represents the node's etcd member, so it maps to the etcd client port.
     """
     parts = urlsplit(url)
     host = (parts.hostname or "").removesuffix(".")
-    if ":" in host:  # an IPv6 address can be written in many ways
+    if ":" in host:  # Normalize IPv6 addresses, which have several spellings.
         with contextlib.suppress(ValueError):
             host = str(ip_address(host))
     if parts.scheme == "talos":
@@ -69,41 +60,59 @@ def place_of(url: str) -> Place:
 
 
 def is_loopback(url: str) -> bool:
-    """Tell whether a URL leads to another place on each machine."""
     host = place_of(url)[0]
     return host in ("localhost", "::1") or host.startswith("127.")
 
 
 def tried_for(
-    members: Sequence[Member], silent: Sequence[EndpointObservation], *, answering: Collection[int]
+    members: Sequence[Member], unreachable: Sequence[EndpointObservation], *, answering: Collection[int]
 ) -> dict[int, tuple[EndpointObservation, ...]]:
-    """Return for the id of each member the silent endpoints that lead to it, in their order. `answering` are ids."""
-    found = {m.id: [e for e in silent if any(same_place(e.endpoint, url) for url in m.client_urls)] for m in members}
-    known = [endpoint.endpoint for endpoints in found.values() for endpoint in endpoints]
-    strangers = [endpoint for endpoint in silent if endpoint.endpoint not in known]
+    """Group unreachable endpoints by member ID, preserving their order.
+
+    An endpoint belongs to the member that advertises its host and port. An unadvertised endpoint is assigned only if it
+    is an alias of exactly one unreachable member, so that the outage is reported once. Aliases are never inferred for
+    reachable members.
+    """
+    by_member = {}
+    for member in members:
+        by_member[member.id] = [
+            endpoint
+            for endpoint in unreachable
+            if any(same_place(endpoint.endpoint, url) for url in member.client_urls)
+        ]
+
+    matched_urls = [endpoint.endpoint for endpoints in by_member.values() for endpoint in endpoints]
+    unmatched = [endpoint for endpoint in unreachable if endpoint.endpoint not in matched_urls]
     down = [member for member in members if member.id not in answering]
-    taken = {place_of(url)[0] for member in members for url in member.client_urls}
-    for endpoint in strangers:
+    advertised_hosts = {place_of(url)[0] for member in members for url in member.client_urls}
+    for endpoint in unmatched:
         hosts = _hosts(endpoint)
-        is_alone = not hosts & taken and sum(bool(hosts & _hosts(each)) for each in strangers) == 1
-        meant = [member for member in down if _is_known_as(member, endpoint, found[member.id])]
-        if not meant and is_alone:  # a member that never started advertises nothing but its peer URLs
-            without = [member for member in down if not member.client_urls]
-            meant = [member for member in without if hosts & {place_of(url)[0] for url in member.peer_urls}]
-        if len(meant) == 1:
-            found[meant[0].id].append(endpoint)
-    return {member_id: tuple(e for e in silent if e in endpoints) for member_id, endpoints in found.items()}
+        is_unique_host = not hosts & advertised_hosts and sum(bool(hosts & _hosts(other)) for other in unmatched) == 1
+        candidates = [member for member in down if _is_known_as(member, endpoint, by_member[member.id])]
+        if not candidates and is_unique_host:
+            # A member that has never started advertises only its peer URLs.
+            unstarted = [member for member in down if not member.client_urls]
+            candidates = [member for member in unstarted if hosts & {place_of(url)[0] for url in member.peer_urls}]
+        if len(candidates) == 1:
+            by_member[candidates[0].id].append(endpoint)
+
+    return {
+        member_id: tuple(endpoint for endpoint in unreachable if endpoint in endpoints)
+        for member_id, endpoints in by_member.items()
+    }
 
 
-def _is_known_as(member: Member, endpoint: EndpointObservation, tried: Sequence[EndpointObservation]) -> bool:
-    """Whether the endpoint's name leads where the member is, or is its own: Talos and kubeadm name it
-    after its machine."""
-    places = {place_of(url) for url in member.client_urls}
+def _is_known_as(member: Member, endpoint: EndpointObservation, failed: Sequence[EndpointObservation]) -> bool:
+    """Return whether an endpoint resolves to a member's address or uses the member's name as its hostname.
+
+    Talos and kubeadm name each member after its machine.
+    """
+    addresses = {place_of(url) for url in member.client_urls}
     host, port = place_of(endpoint.endpoint)
-    is_named = bool(member.name) and f"{host}.".startswith(f"{member.name.lower()}.")
-    if is_named and port in {each for _, each in places}:
+    matches_name = bool(member.name) and f"{host}.".startswith(f"{member.name.lower()}.")
+    if matches_name and port in {member_port for _, member_port in addresses}:
         return True
-    return bool(_places(endpoint) & places.union(*map(_places, tried)))
+    return bool(_places(endpoint) & addresses.union(*map(_places, failed)))
 
 
 def _hosts(endpoint: EndpointObservation) -> set[str]:
@@ -112,15 +121,15 @@ def _hosts(endpoint: EndpointObservation) -> set[str]:
 
 def _places(endpoint: EndpointObservation) -> set[Place]:
     host, port = place_of(endpoint.endpoint)
-    return {(each, port) for each in (host, *endpoint.addresses)}
+    return {(address, port) for address in (host, *endpoint.addresses)}
 
 
 @dataclass(frozen=True, slots=True)
 class ListedMember:
-    """A member of the list that counts, with the endpoint that answers for it, and those that should and do not.
+    """An entry in the member list, with its responding endpoint and its failed endpoints.
 
-    `is_out_of_reach`: it advertises the same loopback address as others (k0s), and answers there on
-    its own machine only.
+    `is_loopback_only` is true if the member advertises the same loopback address as other members, as on k0s. Such a
+    member is reachable only from its own machine.
     """
 
     member: Member
@@ -138,18 +147,24 @@ class ListedMember:
 
     @property
     def refuses_us(self) -> bool:
-        """Whether it runs, and may take part in everything: only we get nothing out of it."""
+        """Whether the member is running but rejects this client. It may still be participating in the cluster."""
         return self.seen is None and any(refuses_us(endpoint) for endpoint in self.tried)
 
     @property
     def has_started(self) -> bool:
-        """Whether the member ever joined: it publishes its name when it does."""
+        """Whether the member has ever started. A member publishes its name when it first joins."""
         return bool(self.member.name)
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """See the module docstring. `answering` has one endpoint per member of this cluster, in the observed order."""
+    """The identity, membership and reachability of a cluster, derived from one health check.
+
+    - `is_certain` is false if no endpoint responded or several cluster IDs were tied.
+    - `reachable` has one endpoint for each responding member, in the observed order.
+    - `foreign` contains the endpoints that belong to other clusters.
+    - `reported_members` is the list that etcd returned. In `members`, the roles in `disputed` are corrected.
+    """
 
     cluster_id: int | None
     is_certain: bool
@@ -172,206 +187,242 @@ class ClusterView:
         expected_cluster_ids: Iterable[int] = (),
         misrecorded: Iterable[MisrecordedMember] = (),
     ) -> ClusterView:
-        """Work the view out; `expected_cluster_ids` are those that the store's marker knows, and `misrecorded` what
-        databases tell of the members' votes."""
+        """Build the view from an observation.
+
+        `expected_cluster_ids` are the IDs in the store's marker. `misrecorded` contains the membership errors that were
+        detected in databases.
+        """
         votes = _votes(observation, misrecorded)
-        answered = [_with_vote(e, votes) for e in observation.endpoints if e.latest_status is not None]
-        cluster_id, is_certain = _choose_cluster(answered, frozenset(expected_cluster_ids))
-        same_id = [e for e in answered if status_of(e).cluster_id == cluster_id]
-        ours = [e for e in same_id if not _began_anew(e, same_id)]
-        answering, duplicates = _one_per_member(ours)
-        with_list = [e for e in answering if e.members.is_known]
-        source = max(with_list, key=lambda e: (status_of(e).raft_applied_index, status_of(e).raft_term), default=None)
-        shown = source.members.value if source else None
-        disputed = tuple(_disputed(shown, votes)) if shown else ()
-        wrong = {each.member.id for each in disputed}
-        listed = (
-            tuple(replace(m, is_learner=not m.is_learner) if m.id in wrong else m for m in shown.members)
-            if shown
-            else ()
-        )
-        members = replace(shown, members=listed) if shown else None
-        silent = tuple(e for e in observation.endpoints if e.latest_status is None)
+        responded = [
+            _with_vote(endpoint, votes) for endpoint in observation.endpoints if endpoint.latest_status is not None
+        ]
+        cluster_id, is_certain = _choose_cluster(responded, frozenset(expected_cluster_ids))
+        same_id = [endpoint for endpoint in responded if status_of(endpoint).cluster_id == cluster_id]
+        in_cluster = [endpoint for endpoint in same_id if not _began_anew(endpoint, same_id)]
+        reachable, duplicates = _one_per_member(in_cluster)
+
+        with_list = [endpoint for endpoint in reachable if endpoint.members.is_known]
+        source = max(with_list, key=_raft_progress, default=None)
+        reported = source.members.value if source else None
+        members = None
+        disputed: tuple[DisputedVote, ...] = ()
+        listed: tuple[Member, ...] = ()
+        if reported:
+            disputed = tuple(_disputed(reported, votes))
+            disputed_ids = {dispute.member.id for dispute in disputed}
+            listed = tuple(
+                replace(member, is_learner=not member.is_learner) if member.id in disputed_ids else member
+                for member in reported.members
+            )
+            members = replace(reported, members=listed)
+
+        unreachable = tuple(endpoint for endpoint in observation.endpoints if endpoint.latest_status is None)
         return cls(
             cluster_id=cluster_id,
             is_certain=is_certain,
-            cluster_ids=tuple(sorted({status_of(e).cluster_id for e in answered})),
+            cluster_ids=tuple(sorted({status_of(endpoint).cluster_id for endpoint in responded})),
             members=members,
             members_from=source.endpoint if source else None,
-            answering=tuple(answering),
-            foreign=tuple(e for e in answered if e not in ours),
-            silent=silent,
+            answering=tuple(reachable),
+            foreign=tuple(endpoint for endpoint in responded if endpoint not in in_cluster),
+            silent=unreachable,
             duplicates=tuple(duplicates),
-            listed=_listed(listed, answering, silent),
-            shown=shown,
+            listed=_listed(listed, reachable, unreachable),
+            shown=reported,
             disputed=disputed,
         )
 
     def member_id(self, endpoint: EndpointObservation) -> int:
-        """Return the id of the member behind an endpoint that answered."""
+        """Return the ID of the member that responded at an endpoint."""
         return status_of(endpoint).member_id
 
     def label(self, member_id: int) -> str:
-        """Return the member's name, or its id where the list has none."""
+        """Return the member's name, or its hexadecimal ID if the name is unknown."""
         member = self.members.by_id(member_id) if self.members else None
         return member.label if member else id_text(member_id)
 
     def label_of(self, endpoint: EndpointObservation) -> str:
-        """Return the name of the member behind an endpoint; the endpoint itself where none answers."""
+        """Return the name of the member at an endpoint, or the endpoint's URL if it did not respond."""
         status = endpoint.latest_status
         return self.label(status.member_id) if status else endpoint.endpoint
 
     @property
     def statuses(self) -> tuple[tuple[EndpointObservation, MemberStatus], ...]:
-        """The answering endpoints with their status."""
-        return tuple((e, status_of(e)) for e in self.answering)
+        """The (endpoint, status) pair of each reachable member."""
+        return tuple((endpoint, status_of(endpoint)) for endpoint in self.answering)
 
     @property
     def lowest_version(self) -> EtcdVersion | None:
-        """The oldest release that a member says it runs: what all of them can do. None where none says it."""
+        """The lowest etcd version among the reachable members, or None if no member reported a version."""
         versions = (EtcdVersion.parse(status.version) for _, status in self.statuses)
         return min(filter(None, versions), default=None)
 
     @property
     def unlisted_silent(self) -> tuple[EndpointObservation, ...]:
-        """Silent endpoints that lead to no listed member."""
-        known = {endpoint.endpoint for row in self.listed for endpoint in row.tried}
-        return tuple(e for e in self.silent if e.endpoint not in known)
+        """The unreachable endpoints that do not belong to any listed member."""
+        matched_urls = {endpoint.endpoint for row in self.listed for endpoint in row.tried}
+        return tuple(endpoint for endpoint in self.silent if endpoint.endpoint not in matched_urls)
+
+
+def _raft_progress(endpoint: EndpointObservation) -> tuple[int, int]:
+    status = status_of(endpoint)
+    return status.raft_applied_index, status.raft_term
 
 
 def _votes(observation: Observation, misrecorded: Iterable[MisrecordedMember]) -> _Votes:
-    found = {
-        each.id: (each.is_really is Misrecorded.VOTER, VoteWitness.DATABASE)
-        for each in misrecorded
-        if each.is_really is not Misrecorded.REMOVED
+    votes = {
+        entry.id: (entry.is_really is Misrecorded.VOTER, VoteWitness.DATABASE)
+        for entry in misrecorded
+        if entry.is_really is not Misrecorded.REMOVED
     }
     for endpoint in observation.endpoints:
         status = endpoint.status.value
         metrics = endpoint.http.metrics.value
-        # A gauge of 0 proves nothing: it is that of a learner, too, which joined or started from a raft snapshot. And one that calls
-        # itself a learner in its first answer may be promoted before its second one.
+        # The metric can only identify learners, not voters. It is also 0 for a learner that joined or started from a
+        # Raft snapshot, and a learner may be promoted between the status and metrics requests.
         if status is not None and not status.is_learner and metrics is not None and metrics.is_learner:
-            found[status.member_id] = (False, VoteWitness.METRICS)
-    return found
+            votes[status.member_id] = (False, VoteWitness.METRICS)
+    return votes
 
 
 def _with_vote(endpoint: EndpointObservation, votes: _Votes) -> EndpointObservation:
-    """Return the endpoint with what raft says of its vote: its status repeats the member list."""
+    """Return the endpoint with its learner flag corrected to match Raft.
+
+    The flag in a status response comes from the member list, which can be wrong.
+    """
     status = endpoint.latest_status
-    is_voter, _ = votes.get(status.member_id, (None, None)) if status else (None, None)
-    if status is None or is_voter is None or status.is_learner is not is_voter:
+    if status is None or status.member_id not in votes:
+        return endpoint
+    is_voter, _ = votes[status.member_id]
+    if status.is_learner is not is_voter:
         return endpoint
 
-    def corrected(answer: Answer[MemberStatus]) -> Answer[MemberStatus]:
-        return replace(answer, value=replace(answer.value, is_learner=not is_voter)) if answer.value else answer
+    def corrected(result: Answer[MemberStatus]) -> Answer[MemberStatus]:
+        return replace(result, value=replace(result.value, is_learner=not is_voter)) if result.value else result
 
     return replace(endpoint, status=corrected(endpoint.status), status_again=corrected(endpoint.status_again))
 
 
-def _disputed(shown: MemberList, votes: _Votes) -> Iterator[DisputedVote]:
-    for member in shown.members:
+def _disputed(reported: MemberList, votes: _Votes) -> Iterator[DisputedVote]:
+    for member in reported.members:
         is_voter, witness = votes.get(member.id, (None, None))
         if witness is not None and is_voter is member.is_learner:
             yield DisputedVote(member, witness)
 
 
 def waits_for_majority(endpoint: EndpointObservation) -> bool:
-    """Whether it runs without a leader: then etcd refuses every login, the right one, too. Neither page needs one."""
+    """Return whether /health or /metrics shows that the member has no leader.
+
+    These endpoints need no authentication. Without a leader, etcd rejects even valid logins.
+    """
     health = endpoint.http.health.value
     metrics = endpoint.http.metrics.value
     return bool(health and NO_LEADER in health.reason) or bool(metrics and metrics.has_leader is False)
 
 
 def refuses_us(endpoint: EndpointObservation) -> bool:
-    """Whether a member runs there and refuses us alone."""
+    """Return whether the member is running but rejects this client for a reason other than a missing leader."""
     failure = endpoint.status.failure
     return failure is not None and failure.is_refusal and not waits_for_majority(endpoint)
 
 
 def status_of(endpoint: EndpointObservation) -> MemberStatus:
-    """Return what a member says of itself. Raises ValueError where it did not answer."""
+    """Return the endpoint's latest status. Raises ValueError if it did not respond."""
     status = endpoint.latest_status
     if status is None:
         raise ValueError(f"{endpoint.endpoint} did not respond")
     return status
 
 
-def _choose_cluster(answered: Sequence[EndpointObservation], expected: frozenset[int]) -> tuple[int | None, bool]:
-    statuses = [status_of(endpoint) for endpoint in answered]
+def _choose_cluster(responded: Sequence[EndpointObservation], expected: frozenset[int]) -> tuple[int | None, bool]:
+    statuses = [status_of(endpoint) for endpoint in responded]
     counts = Counter(status.cluster_id for status in statuses)
-    led = {s.cluster_id for s in statuses if s.leader_id}
+    with_leader = {status.cluster_id for status in statuses if status.leader_id}
     if not counts:
         return None, False
-    candidates = [c for c in counts if c in expected] or list(counts)
-    best = min(candidates, key=lambda c: (-counts[c], c not in led, c))
-    rivals = [c for c in candidates if c != best and counts[c] == counts[best]]
-    return best, not rivals
+    candidates = [cluster_id for cluster_id in counts if cluster_id in expected] or list(counts)
+    best = min(candidates, key=lambda cluster_id: (-counts[cluster_id], cluster_id not in with_leader, cluster_id))
+    tied = [cluster_id for cluster_id in candidates if cluster_id != best and counts[cluster_id] == counts[best]]
+    return best, not tied
 
 
 def _began_anew(endpoint: EndpointObservation, same_id: Sequence[EndpointObservation]) -> bool:
-    """Whether it follows a leader that proves a quorum without members who know more: in one cluster that cannot be."""
-    leader = next((e for e in same_id if status_of(e).member_id == status_of(endpoint).leader_id), None)
+    """Return whether the member belongs to a new cluster that has the same ID as the original cluster.
+
+    A member that loses its data and bootstraps with its old flags gets its old IDs again. Its leader then has quorum
+    but does not list members that have more data, which cannot happen within one cluster.
+    """
+    leader = next((peer for peer in same_id if status_of(peer).member_id == status_of(endpoint).leader_id), None)
     if leader is None or not leader.quorum_read.is_known or leader.members.value is None:
         return False
     listed = {member.id for member in leader.members.value.members}
-    others = [status_of(e) for e in same_id if status_of(e).member_id not in listed]
-    at = status_of(leader)
+    others = [status_of(peer) for peer in same_id if status_of(peer).member_id not in listed]
+    leader_status = status_of(leader)
     return any(
-        other.leader_id != at.member_id
-        and (other.raft_applied_index, other.revision) > (at.raft_applied_index, at.revision)
+        other.leader_id != leader_status.member_id
+        and (other.raft_applied_index, other.revision) > (leader_status.raft_applied_index, leader_status.revision)
         for other in others
     )
 
 
 def _one_per_member(
-    ours: Sequence[EndpointObservation],
+    in_cluster: Sequence[EndpointObservation],
 ) -> tuple[list[EndpointObservation], list[tuple[EndpointObservation, EndpointObservation]]]:
     first: dict[int, EndpointObservation] = {}
     duplicates = []
-    for endpoint in sorted(ours, key=lambda endpoint: endpoint.is_proxy):
-        speaker = first.setdefault(status_of(endpoint).member_id, endpoint)
-        if speaker is not endpoint and not endpoint.is_proxy:
-            duplicates.append((speaker, endpoint))
+    for endpoint in sorted(in_cluster, key=lambda endpoint: endpoint.is_proxy):
+        representative = first.setdefault(status_of(endpoint).member_id, endpoint)
+        if representative is not endpoint and not endpoint.is_proxy:
+            duplicates.append((representative, endpoint))
     return list(first.values()), duplicates
 
 
 def _listed(
-    members: Sequence[Member], answering: Sequence[EndpointObservation], silent: Sequence[EndpointObservation]
+    members: Sequence[Member], reachable: Sequence[EndpointObservation], unreachable: Sequence[EndpointObservation]
 ) -> tuple[ListedMember, ...]:
-    seen = {status_of(e).member_id: e for e in answering}
-    tried = tried_for(members, silent, answering=seen)
-    places = Counter(place for member in members for place in {place_of(url) for url in member.client_urls})
+    by_id = {status_of(endpoint).member_id: endpoint for endpoint in reachable}
+    failed = tried_for(members, unreachable, answering=by_id)
+    addresses = Counter(address for member in members for address in {place_of(url) for url in member.client_urls})
 
-    def is_at_home(member: Member) -> bool:
+    def is_loopback_only(member: Member) -> bool:
         urls = member.client_urls
-        return bool(urls) and all(is_loopback(url) and places[place_of(url)] > 1 for url in urls)
+        return bool(urls) and all(is_loopback(url) and addresses[place_of(url)] > 1 for url in urls)
 
     def listed(member: Member) -> ListedMember:
-        endpoint = seen.get(member.id)
-        others = tried[member.id]
-        return ListedMember(member, endpoint, others, endpoint is None and not others and is_at_home(member))
+        endpoint = by_id.get(member.id)
+        failed_endpoints = failed[member.id]
+        return ListedMember(
+            member, endpoint, failed_endpoints, endpoint is None and not failed_endpoints and is_loopback_only(member)
+        )
 
     return tuple(map(listed, members))
 
 
 def raised_alarms(view: ClusterView) -> dict[Alarm, tuple[str, ...]]:
-    """Return every alarm of the cluster with the endpoints that reported it, in a stable order."""
+    """Return each active alarm with the endpoints that reported it, sorted by kind and member ID.
+
+    Listing alarms requires quorum, so alarms are also parsed from the members' status responses.
+    """
     endpoints: dict[Alarm, list[str]] = {}
     for endpoint, status in view.statuses:
-        by_text = [Alarm(int(m[1]), m[2]) for error in status.errors for m in _ALARM_TEXT.finditer(error)]
-        for alarm in dict.fromkeys([*(endpoint.alarms.value or ()), *by_text]):
+        from_status = [
+            Alarm(int(match[1]), match[2]) for error in status.errors for match in _ALARM_TEXT.finditer(error)
+        ]
+        for alarm in dict.fromkeys([*(endpoint.alarms.value or ()), *from_status]):
             endpoints.setdefault(alarm, []).append(endpoint.endpoint)
-    return {a: tuple(endpoints[a]) for a in sorted(endpoints, key=lambda a: (a.kind, a.member_id))}
+    return {
+        alarm: tuple(endpoints[alarm]) for alarm in sorted(endpoints, key=lambda alarm: (alarm.kind, alarm.member_id))
+    }
 
 
 def listed_alarms(view: ClusterView) -> tuple[Alarm, ...] | None:
-    """Return the alarms of the cluster; None where no member could list them, which takes quorum and the right to."""
-    is_told = any(endpoint.alarms.is_known for endpoint, _ in view.statuses)
-    return tuple(raised_alarms(view)) if is_told else None
+    """Return the cluster's alarms, or None if no member could list them, which requires quorum and permission."""
+    is_available = any(endpoint.alarms.is_known for endpoint, _ in view.statuses)
+    return tuple(raised_alarms(view)) if is_available else None
 
 
 def alarm_kinds(view: ClusterView) -> dict[int, tuple[str, ...]]:
-    """Return the kinds of alarm raised for each member id."""
+    """Return the kinds of active alarms, keyed by member ID."""
     kinds: dict[int, tuple[str, ...]] = {}
     for alarm in raised_alarms(view):
         kinds[alarm.member_id] = (*kinds.get(alarm.member_id, ()), alarm.kind)
@@ -379,13 +430,26 @@ def alarm_kinds(view: ClusterView) -> dict[int, tuple[str, ...]]:
 
 
 def local_faults(observation: Observation) -> Mapping[str, Failure]:
-    """Return the silent endpoints whose silence is our own doing, with the failure."""
-    own = [c for c in observation.own_certificates.value or () if c.role is CertificateRole.CLIENT]
-    is_refused_for_ours = any(not c.not_before <= observation.taken_at <= c.not_after for c in own)
-    failures = {e.endpoint: e.status.failure for e in observation.endpoints if e.latest_status is None}
-    return {
-        endpoint: failure
-        for endpoint, failure in failures.items()
-        if failure is not None
-        and (failure.code in OUR_FAULTS or (failure.code == TlsRefused.code and is_refused_for_ours))
-    }
+    """Return the failures caused by client-side problems, keyed by endpoint.
+
+    These failures do not indicate unhealthy members. They include unusable local files, no access to the pods through
+    the Kubernetes API, and a client certificate that has expired or is not yet valid.
+    """
+    client_certificates = [
+        certificate
+        for certificate in observation.own_certificates.value or ()
+        if certificate.role is CertificateRole.CLIENT
+    ]
+    has_invalid_certificate = any(
+        not certificate.not_before <= observation.taken_at <= certificate.not_after
+        for certificate in client_certificates
+    )
+
+    faults = {}
+    failures = {probe.endpoint: probe.status.failure for probe in observation.endpoints if probe.latest_status is None}
+    for endpoint, failure in failures.items():
+        if failure is None:
+            continue
+        if failure.code in OUR_FAULTS or (failure.code == TlsRefused.code and has_invalid_certificate):
+            faults[endpoint] = failure
+    return faults

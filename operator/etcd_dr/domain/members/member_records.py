@@ -1,22 +1,22 @@
-"""What lies in a member's directory and counts only when it starts again, perhaps with another release: its database,
-its newest raft snapshot, and the log behind that.
+"""The on-disk state that a member loads at startup: its database, its newest Raft snapshot and the later WAL entries.
 
-A running member is asked for other records (domain/health/membership.py), so these may be wrong for years, and a newer
-release believes them. Whatever bytes are read here, the answer is a value, or SnapshotUnreadable.
+A running member serves different records (see domain/health/membership.py), so errors in these files can go unnoticed
+until an upgrade. For any input, the parsers return a value or raise `RaftSnapshotUnreadable`.
 
-**Raft snapshots**
-- `member/snap/TERM-INDEX.snap` is a snappb.Snapshot (crc = 1, data = 2) of a raftpb.Snapshot (data = 1, metadata = 2
-  {conf_state = 1 {voters = 1, learners = 2}, index = 2, term = 3}). Its data are the v2 store as JSON.
-- In that store `/0` is etcd's own: the members and the version. Up to 3.5 it is the member list that counts. What is
-  below any other name is content of users, without which 3.6 and newer do not start (api/membership/storev2.go,
-  IsMetaStoreOnly).
+Raft snapshots:
 
-**Requests of the v2 API** in the log
-- Up to 3.5 etcd also logs what it writes to its old store, by itself as a message of another kind: an
-  etcdserverpb.Request (method = 2, path = 3). In an InternalRaftRequest the field 2 is such a Request. A member of 3.5
-  and older makes two kinds itself, which 3.6 still takes: its own attributes when it starts, and the version of the
-  cluster (etcdserver/apply_v2.go, v2ToV3Request). Health probes of 3.4 are requests, too.
-- A start carries out what lies behind the newest raft snapshot, so only those count.
+- `member/snap/TERM-INDEX.snap` is a snappb.Snapshot (crc = 1, data = 2) that wraps a raftpb.Snapshot (data = 1,
+  metadata = 2 {conf_state = 1 {voters = 1, learners = 2}, index = 2, term = 3}). The data is the v2 store as JSON.
+- `/0` in the v2 store contains the cluster version and the member list, which is authoritative up to 3.5. Everything
+  else is user data, which prevents 3.6 and later from starting (api/membership/storev2.go, IsMetaStoreOnly).
+
+v2 requests in the WAL:
+
+- Up to 3.5, etcd logs a v2 request as an etcdserverpb.Request (method = 2, path = 3), either directly or as field 2 of
+  an InternalRaftRequest. Health probes in 3.4 are also v2 requests.
+- These versions use v2 requests internally to publish member attributes and the cluster version. etcd 3.6 still accepts
+  both kinds (etcdserver/apply_v2.go, v2ToV3Request).
+- Only entries after the newest Raft snapshot matter, because etcd replays only those entries at startup.
 """
 
 from __future__ import annotations
@@ -33,32 +33,38 @@ from etcd_dr.domain.protobuf import Malformed, fields, message_of
 from etcd_dr.domain.stored_membership import MisrecordedMember, RaftMembers, StoredMembers
 from etcd_dr.domain.write_ahead_log import LogFile, parts
 
-FILES = DATABASE, RAFT_SNAPSHOT, LOG = "database", "raft snapshot", "log"
-"""The three places, as reports name them."""
+DATABASE = "database"
+RAFT_SNAPSHOT = "raft snapshot"
+LOG = "log"
+FILES = (DATABASE, RAFT_SNAPSHOT, LOG)
+"""The names that reports use for a member's files."""
 _WAL_NAME = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.wal")
 _METHODS = frozenset({b"GET", b"HEAD", b"QGET", b"PUT", b"POST", b"DELETE", b"SYNC"})
 _OWN_PATH = re.compile(rb"/0/(version|members/[0-9a-f]{1,16}/attributes)")
 _FIRST_BYTES = frozenset({0x08, 0x12})
-"""An id or a method begins such a request, and no other."""
+"""The protobuf tags of the ID and method fields. Only v2 requests start with one of these tags."""
 _OWN = "0"
 _USERS_AND_ROLES = "2"
 _MOST_NAMED = 5
 SNAPSHOT_NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.snap")
-"""Of a raft snapshot: the term and the index of the last entry in it, so that the last name is the
-newest (snap/snapshotter.go)."""
+"""Matches a Raft snapshot filename, which consists of the term and index of its last entry.
+
+The newest snapshot therefore sorts last (snap/snapshotter.go).
+"""
 V2_MARKS = (b"\x12\x04QGET\x1a", b"\x12\x03PUT\x1a", b"\x12\x04POST\x1a", b"\x12\x06DELETE\x1a", b"\x12\x04SYNC")
-"""One of these is in every v2 request as it is written: a log without them has none."""
+"""Byte sequences for quickly searching a WAL. Every logged v2 request contains one of them."""
 
 
 class SnapshotUnreadable(ValueError):
-    """The file is no raft snapshot; the text says why."""
+    """The file is not a valid Raft snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
 class RaftSnapshot:
-    """A raft snapshot of a member. `members` are those of the v2 store, None where it has no such store, as with 3.7.
+    """A parsed Raft snapshot.
 
-    `users_content` names what users stored through the v2 API, the first few.
+    `members` contains the member IDs in the v2 store, or is None if there is no v2 store, as in etcd 3.7. `user_paths`
+    lists the first few paths that users created through the v2 API.
     """
 
     index: int
@@ -70,7 +76,7 @@ class RaftSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class V2Request:
-    """A request of the v2 API in the log. `is_own`: etcd 3.5 made it itself, and 3.6 takes it."""
+    """A v2 API request in the WAL. Internal requests are generated by etcd 3.5 itself, and 3.6 accepts them."""
 
     index: int
     method: str
@@ -83,10 +89,11 @@ class V2Request:
 
 @dataclass(frozen=True, slots=True)
 class MemberRecords:
-    """`raft_snapshot` None: there is none yet, as in a young cluster, or it was not read. `requests` are v2 requests in
-    the log behind it: not all of them, but one that etcd did not make itself where there is any.
+    """The on-disk state that a member will load at its next start.
 
-    `unread` says why a place was not read.
+    `raft_snapshot` is None if it was not read or does not exist yet. `requests` is a sample of the v2 requests after
+    that snapshot, and includes a non-internal request if the WAL has one. `read_errors` maps each file that could not
+    be read to the reason.
     """
 
     member_id: int | None = None
@@ -97,14 +104,14 @@ class MemberRecords:
 
     @property
     def stored_list(self) -> tuple[Member, ...]:
-        """The member list of the database, empty where it was not read."""
+        """The member list in the database. Empty if the database was not read."""
         return self.database.members if self.database is not None else ()
 
     @property
     def stored_members(self) -> StoredMembers | None:
-        """What they say of the members; None where the database was not read.
+        """The membership stored on disk, or None if the database was not read.
 
-        Whom raft counts, the newest raft snapshot tells where the database does not.
+        If the database has no valid Raft configuration, the configuration in the newest Raft snapshot is used.
         """
         if self.database is None or not self.database.members:
             return None
@@ -116,10 +123,11 @@ class MemberRecords:
         return StoredMembers.of(members, self.raft_snapshot.raft, removed_ids=removed, own_id=self.member_id)
 
     def misrecorded(self, live: Sequence[Member] | None = None) -> tuple[MisrecordedMember, ...]:
-        """Return every member that the database is wrong about; `live` is the cluster's own list, where that counts.
+        """Return the members that are recorded incorrectly in the database.
 
-        Where only the raft snapshot tells whom raft counts, a member on the live list may have been added since. One
-        that is on the snapshot's own list as well was not: 3.6 writes there whom it took out of its database.
+        `live` is the cluster's member list, if it is authoritative. If the Raft configuration comes from a snapshot, a
+        live member that it lacks may have been added later, and is not reported as removed. This exception excludes
+        members in the snapshot's v2 store, because etcd 3.6 copies them there from the database.
         """
         stored = self.stored_members
         snapshot = self.raft_snapshot
@@ -128,20 +136,25 @@ class MemberRecords:
         added: set[int] = set()
         if snapshot is not None and stored.raft is snapshot.raft:
             added = {member.id for member in live or ()} - (snapshot.members or frozenset())
-        return tuple(each for each in stored.misrecorded(live) if not (each.is_removed and each.id in added))
+        return tuple(entry for entry in stored.misrecorded(live) if not (entry.is_removed and entry.id in added))
 
 
 def files_behind(names: Sequence[str], index: int) -> tuple[str, ...]:
-    """Return those of the log's files that may have entries behind an index, in order. A name ends in
-    that of its first entry."""
-    begins = {name: int(found[1], 16) for name in sorted(names) if (found := _WAL_NAME.fullmatch(name))}
-    earlier = [name for name, begin in begins.items() if begin <= index]
-    return tuple(name for name in begins if not earlier or name >= earlier[-1])
+    """Return the sorted names of the WAL files that may contain entries after `index`.
+
+    Each filename contains the index of the file's first entry.
+    """
+    first_indexes = {name: int(match[1], 16) for name in sorted(names) if (match := _WAL_NAME.fullmatch(name))}
+    earlier = [name for name, start in first_indexes.items() if start <= index]
+    return tuple(name for name in first_indexes if not earlier or name >= earlier[-1])
 
 
 def read_raft_snapshot(raw: bytes) -> RaftSnapshot:
-    """Return what a file `member/snap/*.snap` holds. Raises SnapshotUnreadable, also for a wrong checksum."""
-    from crc32c import crc32c  # noqa: PLC0415 - slow to load, and most commands read none
+    """Parse the contents of a `member/snap/*.snap` file.
+
+    Raises RaftSnapshotUnreadable if the file is malformed or its checksum does not match.
+    """
+    from crc32c import crc32c  # noqa: PLC0415 - crc32c is slow to import, and most commands do not need it
 
     try:
         outer = message_of(raw)
@@ -153,67 +166,71 @@ def read_raft_snapshot(raw: bytes) -> RaftSnapshot:
         voters, learners = _raft_members(metadata.texts.get(1, b""))
     except Malformed as error:
         raise SnapshotUnreadable(f"the file is truncated or is not a raft snapshot: {error}") from error
-    members, content = _store(snapshot.texts.get(1, b""))
-    place = metadata.integers
-    return RaftSnapshot(place.get(2, 0), place.get(3, 0), RaftMembers(voters, learners), members, content)
+    members, user_paths = _store(snapshot.texts.get(1, b""))
+    index = metadata.integers.get(2, 0)
+    term = metadata.integers.get(3, 0)
+    return RaftSnapshot(index, term, RaftMembers(voters, learners), members, user_paths)
 
 
 def _raft_members(raw: bytes) -> tuple[frozenset[int], frozenset[int]]:
-    """Return voters and learners of a raftpb.ConfState, whose lists are written number by number."""
-    found: tuple[set[int], set[int]] = (set(), set())
+    """Return the voter and learner IDs in a raftpb.ConfState, whose repeated fields are not packed."""
+    voters = set()
+    learners = set()
     for number, value in fields(raw):
-        if number in (1, 2) and isinstance(value, int):
-            found[number - 1].add(value)
-    return frozenset(found[0]), frozenset(found[1])
+        if number == 1 and isinstance(value, int):
+            voters.add(value)
+        elif number == 2 and isinstance(value, int):
+            learners.add(value)
+    return frozenset(voters), frozenset(learners)
 
 
 def _store(raw: bytes) -> tuple[frozenset[int] | None, tuple[str, ...]]:
-    """Return the members of a v2 store, and the first paths that are users'."""
+    """Return the member IDs and the first few user data paths in a serialized v2 store."""
     if not raw:
         return None, ()
     try:
-        top = _children(json.loads(raw)["Root"])
+        root = _children(json.loads(raw)["Root"])
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise SnapshotUnreadable("the v2 store in the file is not valid etcd JSON") from error
-    listed = _children(_children(top.get(_OWN)).get("members"))
-    members = frozenset(found for name in listed if (found := parse_id_text(name)) is not None)
-    return members, tuple(_users_content(top))[:_MOST_NAMED]
+    member_nodes = _children(_children(root.get(_OWN)).get("members"))
+    members = frozenset(member_id for name in member_nodes if (member_id := parse_id_text(name)) is not None)
+    return members, tuple(_users_content(root))[:_MOST_NAMED]
 
 
 def _children(node: object) -> Mapping[str, Any]:
-    found = node.get("Children") if isinstance(node, dict) else None
-    return found if isinstance(found, dict) else {}
+    children = node.get("Children") if isinstance(node, dict) else None
+    return children if isinstance(children, dict) else {}
 
 
-def _users_content(top: Mapping[str, Any]) -> Iterator[str]:
-    for name, node in top.items():
+def _users_content(root: Mapping[str, Any]) -> Iterator[str]:
+    for name, node in root.items():
         if name == _OWN:
             continue
         for child, inner in _children(node).items():
-            # The directories of users and roles stay when the last of them is gone.
+            # The user and role directories remain after their last entry is deleted.
             if name != _USERS_AND_ROLES or _children(inner):
                 yield f"/{child}" if name == "1" else f"/{name}/{child}"
 
 
-def v2_requests(raw: bytes, found: LogFile, *, behind: int) -> Iterator[V2Request]:
-    """Yield the v2 requests of a log file whose index is above `behind`, in order."""
-    for index, begin, end in found.entries:
-        if index > behind and 0 <= begin < end and raw[begin] in _FIRST_BYTES:
-            request = _request(raw, begin, end, index=index)
+def v2_requests(raw: bytes, wal_file: LogFile, *, behind: int) -> Iterator[V2Request]:
+    """Yield the v2 requests in a WAL file whose index is greater than `after_index`, in order."""
+    for index, start, end in wal_file.entries:
+        if index > behind and 0 <= start < end and raw[start] in _FIRST_BYTES:
+            request = _request(raw, start, end, index=index)
             if request is not None:
                 yield request
 
 
 def _request(raw: bytes, begin: int, end: int, *, index: int) -> V2Request | None:
     try:
-        said = {number: (at, stop) for number, at, stop in parts(raw, begin, end) if stop >= 0}
-        if 2 in said and raw[slice(*said[2])] not in _METHODS:
-            said = {number: (at, stop) for number, at, stop in parts(raw, *said[2]) if stop >= 0}
+        spans = {number: (offset, stop) for number, offset, stop in parts(raw, begin, end) if stop >= 0}
+        if 2 in spans and raw[slice(*spans[2])] not in _METHODS:
+            spans = {number: (offset, stop) for number, offset, stop in parts(raw, *spans[2]) if stop >= 0}
     except Malformed:
         return None
-    method = raw[slice(*said.get(2, (0, 0)))]
+    method = raw[slice(*spans.get(2, (0, 0)))]
     if method not in _METHODS:
         return None
-    path = raw[slice(*said.get(3, (0, 0)))]
-    is_own = method == b"PUT" and _OWN_PATH.fullmatch(path) is not None
-    return V2Request(index, method.decode(), path.decode(errors="replace"), is_own)
+    path = raw[slice(*spans.get(3, (0, 0)))]
+    is_internal = method == b"PUT" and _OWN_PATH.fullmatch(path) is not None
+    return V2Request(index, method.decode(), path.decode(errors="replace"), is_internal)

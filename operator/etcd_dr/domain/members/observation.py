@@ -1,17 +1,11 @@
-"""What one health round saw: frozen, whole, and without an opinion.
+"""The immutable, raw results of a health check.
 
-- A round must go on when a member is dead, so nothing in it is raised: every question becomes an `Answer`, and a rule
-  that reads one says what it does with a value, with a failure, and where the question was not asked.
-- An endpoint is one client URL. Which member it is, and which members there are, is worked out by `ClusterView`
-  (domain/members/cluster_view.py); what it means is said by the rules (domain/health/findings).
-- Times are aware UTC; durations are seconds.
-- A question that stands still for seconds, on the way there or back, moves a clock that was read by half of that: a
-  difference of clocks counts only as far as no such delay explains it.
-- etcd reads its certificates anew for each connection, so an expired one breaks *new* connections first: a cluster
-  looks healthy until a peer reconnects or a member restarts, and then cannot come back.
-- Counters and histograms count from the start of the process. What happened lately is the difference to an earlier
-  reading of the same process; after a restart the new numbers stand for themselves (`since`).
-- What Kubernetes says of its nodes is here, too: who is not ready, and who waits for a certificate.
+A check must continue when a member is down, so every probe returns a `ProbeResult` instead of raising. Rules must
+handle successful, failed and skipped probes. `ClusterView` maps endpoints to members, and domain/health/findings
+interprets the results.
+
+Times are timezone-aware UTC, and durations are in seconds. Counters and histograms are cumulative since the process
+started, so recent activity is the difference between two readings.
 """
 
 from __future__ import annotations
@@ -32,7 +26,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Answer(Generic[T]):
-    """A value, or a failure, or neither: then the question was not asked. `seconds` is how long it took."""
+    """The outcome and duration of one probe. If both `value` and `failure` are None, the probe was skipped."""
 
     value: T | None = None
     failure: Failure | None = None
@@ -52,7 +46,7 @@ class Answer(Generic[T]):
 
     @property
     def failure_code(self) -> str:
-        """The failure's code, or an empty text."""
+        """The error code, or an empty string if the probe did not fail."""
         return self.failure.code if self.failure else ""
 
 
@@ -61,34 +55,38 @@ NOT_ASKED: Answer[Any] = Answer()
 
 @dataclass(frozen=True, slots=True)
 class ClockReading:
-    """How far another clock is ahead of ours (negative: behind), give or take `resolution_seconds`."""
+    """The offset of a remote clock from the local clock. The offset is positive if the remote clock is ahead.
+
+    `resolution_seconds` is the margin of error. A network delay shifts the offset by up to half the round trip.
+    """
 
     offset_seconds: float
     resolution_seconds: float
 
     @classmethod
     def between(cls, theirs: float, *, asked_at: float, answered_at: float, unit_seconds: float = 0.0) -> ClockReading:
-        """Return the reading of a time that was read at some moment between two times of ours; all are Unix seconds.
+        """Estimate the clock offset from a remote time and the local times of the request and response.
 
-        `unit_seconds` is what the other side cuts its time off to: 1 for `date +%s` and HTTP's Date header.
+        All times are Unix seconds. `unit_seconds` is the precision that the remote time is truncated to, such as 1 for
+        `date +%s` and the HTTP Date header.
         """
-        half_way = (answered_at - asked_at) / 2
+        half_round_trip = (answered_at - asked_at) / 2
         half_unit = unit_seconds / 2
-        return cls(theirs + half_unit - (asked_at + half_way), half_unit + half_way)
+        return cls(theirs + half_unit - (asked_at + half_round_trip), half_unit + half_round_trip)
 
     @property
     def certain_seconds(self) -> float:
-        """The least distance between the two clocks that explains the reading."""
+        """The minimum clock skew after allowing for the margin of error."""
         return max(0.0, abs(self.offset_seconds) - self.resolution_seconds)
 
 
-def by_clock(reading: ClockReading | None, moment: datetime) -> datetime:
-    """Return what another clock said at a moment of ours; one that was not read is taken for right."""
-    return moment + timedelta(seconds=reading.offset_seconds) if reading is not None else moment
+def by_clock(reading: ClockReading | None, local_time: datetime) -> datetime:
+    """Convert a local time to the remote clock's time. Without a reading, assume that the clocks agree."""
+    return local_time + timedelta(seconds=reading.offset_seconds) if reading is not None else local_time
 
 
 def certainly_apart(readings: Collection[ClockReading]) -> float:
-    """Return the least distance, in seconds, between the two clocks that are farthest apart; 0 where one may be all."""
+    """Return the largest skew between any two clocks, in seconds, after allowing for the margins of error."""
     if not readings:
         return 0.0
     highest = max(reading.offset_seconds - reading.resolution_seconds for reading in readings)
@@ -97,7 +95,11 @@ def certainly_apart(readings: Collection[ClockReading]) -> float:
 
 
 class CertificateRole(StrEnum):
-    """`server`: shown on a client URL. `peer`: shown on a peer URL. `client`: ours. `ca`: from our CA bundle."""
+    """The purpose of a certificate.
+
+    Members present `server` and `peer` certificates on their client and peer URLs. The `client` and `ca` certificates
+    come from etcd-dr's own TLS configuration.
+    """
 
     SERVER = "server"
     PEER = "peer"
@@ -107,9 +109,12 @@ class CertificateRole(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """One certificate as it was seen. `source` is the URL that showed it or the file that holds it.
+    """A certificate read from the URL or file in `source`.
 
-    `key_id` and `issuer_key_id` are the subject and authority key identifiers as hex, empty where it carries none.
+    `key_id` and `issuer_key_id` are the hexadecimal subject and authority key identifiers, or empty if absent.
+
+    etcd reloads its certificates for each connection, and expiration affects only new connections. A cluster with an
+    expired certificate can therefore look healthy until a peer reconnects or a member restarts.
     """
 
     role: CertificateRole
@@ -127,11 +132,14 @@ class Certificate:
         return self.not_after - self.not_before
 
     def remaining(self, at: datetime) -> timedelta:
-        """Return how long it still holds; negative once it has expired."""
+        """Return the time until expiration, which is negative if the certificate has expired."""
         return self.not_after - at
 
     def is_signed_by(self, authority: Certificate) -> bool:
-        """Tell whether `authority` names itself as this one's issuer: by key identifiers, else by name."""
+        """Return whether `authority` matches this certificate's issuer, without verifying the signature.
+
+        Key identifiers are compared if both are present. Otherwise, names are compared.
+        """
         if self.issuer_key_id and authority.key_id:
             return self.issuer_key_id == authority.key_id
         return self.issuer == authority.subject
@@ -139,7 +147,7 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class Histogram:
-    """Cumulative buckets as Prometheus has them: (upper bound in seconds, observations up to it), ascending."""
+    """A Prometheus histogram. Each bucket is (upper bound in seconds, cumulative count), in ascending order."""
 
     buckets: tuple[tuple[float, float], ...] = ()
 
@@ -148,31 +156,31 @@ class Histogram:
         return self.buckets[-1][1] if self.buckets else 0.0
 
     def since(self, earlier: Histogram) -> Histogram:
-        """Return what was observed after `earlier`; all of it when the process was restarted in between."""
+        """Return the observations added since `earlier`, or all observations if the process has restarted."""
         before = dict(earlier.buckets)
-        grown = tuple((bound, count - before.get(bound, 0.0)) for bound, count in self.buckets)
-        return self if any(count < 0 for _, count in grown) else Histogram(grown)
+        deltas = tuple((bound, count - before.get(bound, 0.0)) for bound, count in self.buckets)
+        return self if any(count < 0 for _, count in deltas) else Histogram(deltas)
 
     def quantile(self, share: float) -> float | None:
-        """Return the upper bound of the bucket that holds this share of observations; None without any.
+        """Return the upper bound of the bucket that contains the quantile, or None if the histogram is empty.
 
-        The true value is at most this. Where it lies beyond the last finite bound, that bound is returned.
+        If the quantile is in the infinite bucket, the highest finite bound is returned.
         """
         if self.count <= 0:
             return None
-        wanted = share * self.count
+        rank = share * self.count
         finite = [bound for bound, _ in self.buckets if math.isfinite(bound)]
-        reached = next((bound for bound, count in self.buckets if count >= wanted), math.inf)
-        return reached if math.isfinite(reached) else max(finite, default=None)
+        upper_bound = next((bound for bound, count in self.buckets if count >= rank), math.inf)
+        return upper_bound if math.isfinite(upper_bound) else max(finite, default=None)
 
 
 @dataclass(frozen=True, slots=True)
 class MemberMetrics:
-    """A reading of one member's /metrics; `None` and empty mean that this etcd does not export it.
+    """The values scraped from one member's /metrics endpoint.
 
-    `process_started_at` is a UNIX time in seconds. Keys of `active_peers` and `peer_round_trip` are member ids; an
-    active peer is one that this member has a stream to. `learner_promote_failures` is keyed by etcd's reason.
-    `open_snapshot_streams` are those to any client.
+    A field is None or empty if the member does not export the metric. `process_started_at` is in Unix seconds.
+    `active_peers` and `peer_round_trip` are keyed by member ID, and a peer is active if the member has a stream to it.
+    `learner_promote_failures` is keyed by reason. `open_snapshot_streams` includes the streams of all clients.
     """
 
     member_id: int | None = None
@@ -195,7 +203,7 @@ class MemberMetrics:
 
 
 def increase(now: float | None, earlier: float | None) -> float | None:
-    """Return how much a counter grew; a smaller number now means a restart, and counts from zero. None: unknown."""
+    """Return a counter's increase, or None if either value is unknown. A decrease is treated as a reset to zero."""
     if now is None or earlier is None:
         return None
     return now - earlier if now >= earlier else now
@@ -203,7 +211,7 @@ def increase(now: float | None, earlier: float | None) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class HttpHealth:
-    """The body of /health. `reason` is etcd's word for what is wrong (`RAFT NO LEADER`), often empty."""
+    """The response from /health. `reason` is etcd's explanation, such as `RAFT NO LEADER`, and is often empty."""
 
     is_healthy: bool
     reason: str = ""
@@ -211,7 +219,7 @@ class HttpHealth:
 
 @dataclass(frozen=True, slots=True)
 class HttpChecks:
-    """The verdict of /livez or /readyz, with the names of the checks that failed."""
+    """The result of /livez or /readyz, with the names of the failed checks."""
 
     is_passed: bool
     failed: tuple[str, ...] = ()
@@ -219,10 +227,10 @@ class HttpChecks:
 
 @dataclass(frozen=True, slots=True)
 class HttpProbe:
-    """What a member says over HTTP on its client or metrics URL. An old etcd has no /livez: `http.404`.
+    """The results of HTTP requests to a member's client or metrics URL.
 
-    `command_line` is what its process was started with; a metrics URL does not tell it. `versions` are those of the
-    cluster and, from 3.6 on, of its database, as /version has them.
+    `live` fails with `http.404` on etcd versions without /livez. `command_line` is not available from a metrics URL.
+    `versions` comes from /version and contains the cluster version and, since 3.6, the storage version.
     """
 
     certificate: Answer[Certificate] = NOT_ASKED
@@ -237,12 +245,13 @@ class HttpProbe:
 
 @dataclass(frozen=True, slots=True)
 class EndpointObservation:
-    """The answers behind one client URL. `is_configured` is false for a URL that only a member list gave us.
+    """The probe results for one client URL.
 
-    `status_again` was asked after the reads: only when both agree do revision and applied index belong together,
-    because etcd reads them one after the other. Where they do not, the two still bound each other. `other_members` are
-    ids of those that answered at the same URL, too. `addresses` are those that its host's name leads to, looked up only
-    where it did not answer.
+    - `is_configured` is false if the URL was discovered from a member list.
+    - `status_again` is a second status, requested after the reads. etcd does not read the revision and applied index
+      atomically, so they are consistent only if both statuses agree. Otherwise, the statuses provide bounds.
+    - `other_members` contains the IDs of other members that responded at the same URL.
+    - `addresses` contains the host's IP addresses. They are resolved only if the endpoint did not respond.
     """
 
     endpoint: str
@@ -257,26 +266,28 @@ class EndpointObservation:
     addresses: tuple[str, ...] = ()
 
     def of_one_member(self) -> EndpointObservation:
-        """Return this without what another member said: behind one URL there may be several, one for each connection.
+        """Return a copy without the responses that came from a different member than the first status.
 
-        `other_members` has their ids. The certificate is that of the URL, whoever shows it.
+        A load-balanced URL can reach a different member on each connection. The IDs of those members are added to
+        `other_members`. The certificate is kept, because it belongs to the URL.
         """
         first = self.status.value
-        again = self.status_again.value
+        second = self.status_again.value
         metrics = self.http.metrics.value
         if first is None or not first.member_id:
             return self
-        if first.via_proxy:  # each response may come from another member, and the HTTP pages from the proxy itself
+        if first.via_proxy:
+            # Each gRPC response may come from a different member, and the proxy serves HTTP requests itself.
             return replace(self, status_again=NOT_ASKED, http=HttpProbe(self.http.certificate))
-        kept = self
-        others = dict.fromkeys(self.other_members)
-        if again is not None and again.member_id != first.member_id:
-            kept = replace(kept, status_again=NOT_ASKED)
-            others = others | {again.member_id: None}
+        result = self
+        other_ids = dict.fromkeys(self.other_members)
+        if second is not None and second.member_id != first.member_id:
+            result = replace(result, status_again=NOT_ASKED)
+            other_ids = other_ids | {second.member_id: None}
         if metrics is not None and metrics.member_id not in (None, first.member_id):
-            kept = replace(kept, http=HttpProbe(self.http.certificate))
-            others = others | {metrics.member_id: None}
-        return replace(kept, other_members=tuple(others)) if others else kept
+            result = replace(result, http=HttpProbe(self.http.certificate))
+            other_ids = other_ids | {metrics.member_id: None}
+        return replace(result, other_members=tuple(other_ids)) if other_ids else result
 
     @property
     def latest_status(self) -> MemberStatus | None:
@@ -289,7 +300,7 @@ class EndpointObservation:
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing was applied between the two status calls."""
+        """Whether the member applied no entries between the two status calls."""
         first = self.status.value
         second = self.status_again.value
         if first is None or second is None:
@@ -297,29 +308,32 @@ class EndpointObservation:
         return (first.revision, first.raft_applied_index) == (second.revision, second.raft_applied_index)
 
     def revisions_of_its_own(self, other: EndpointObservation) -> int:
-        """Return how many revisions, at least, this member has that no entry explains which `other` has not applied; 0:
-        none is known, also while writes go on.
+        """Return the minimum number of revisions by which this member leads `other` beyond any replication lag.
 
-        Every revision takes an entry of the log of its own. What shows in the first status was committed by the second
-        one, and what was applied at the first one shows in the second (server/etcdserver: applyEntryNormal,
-        updateCommittedIndex). A member that was restarted and has no leader may not know yet how much is committed: it
-        is not judged.
+        Each revision requires its own Raft entry. Revisions in the first status are committed by the time of the second
+        status, and entries applied in the first status are visible in the second (server/etcdserver: applyEntryNormal,
+        updateCommittedIndex). The bound therefore holds during concurrent writes.
+
+        Returns 0 if either member has no leader, because a restarted member may not know the commit index yet.
         """
-        ours = self.status.value
-        committed = self.status_again.value
-        applied = other.status.value
-        theirs = other.status_again.value
-        if ours is None or committed is None or applied is None or theirs is None:
+        first = self.status.value
+        second = self.status_again.value
+        other_first = other.status.value
+        other_second = other.status_again.value
+        if first is None or second is None or other_first is None or other_second is None:
             return 0
-        if not (theirs.revision and ours.leader_id and applied.leader_id):
+        if not (other_second.revision and first.leader_id and other_first.leader_id):
             return 0
-        entries_ahead = max(0, committed.raft_index - applied.raft_applied_index)
-        return max(0, ours.revision - theirs.revision - entries_ahead)
+        entries_ahead = max(0, second.raft_index - other_first.raft_applied_index)
+        return max(0, first.revision - other_second.revision - entries_ahead)
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCertificate:
-    """What a peer URL showed. `seen_at` may be of an earlier round: peer ports are visited rarely."""
+    """The certificate presented at a peer URL.
+
+    Peer ports are probed infrequently, so the result may come from an earlier health check.
+    """
 
     member_id: int
     url: str
@@ -329,7 +343,7 @@ class PeerCertificate:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """One round over all endpoints, in the configured order, then those that member lists gave."""
+    """The results of one health check. Configured endpoints come first, followed by discovered endpoints."""
 
     taken_at: datetime
     endpoints: tuple[EndpointObservation, ...]
@@ -338,13 +352,13 @@ class Observation:
     own_certificates: Answer[tuple[Certificate, ...]] = NOT_ASKED
 
     def for_history(self) -> Observation:
-        """Return the part that later rounds compare with: without certificates."""
+        """Return a copy for comparison with later checks, without the peer and local certificates."""
         return replace(self, peer_certificates=(), own_certificates=NOT_ASKED)
 
 
 @dataclass(frozen=True, slots=True)
 class NodeReadiness:
-    """One node. `reason` is the kubelet's own sentence, `since` when it last changed between ready and not."""
+    """A Kubernetes node's Ready condition. `reason` is the kubelet's message, and `since` is the last transition."""
 
     name: str
     is_ready: bool
@@ -354,7 +368,7 @@ class NodeReadiness:
 
 @dataclass(frozen=True, slots=True)
 class SigningRequest:
-    """A certificate signing request that nobody has approved or denied."""
+    """A pending certificate signing request."""
 
     name: str
     signer: str
@@ -364,7 +378,7 @@ class SigningRequest:
 
 @dataclass(frozen=True, slots=True)
 class KubernetesStatus:
-    """All nodes, and the requests that wait."""
+    """The readiness of all Kubernetes nodes, and the pending certificate signing requests."""
 
     nodes: tuple[NodeReadiness, ...] = ()
     requests: tuple[SigningRequest, ...] = ()

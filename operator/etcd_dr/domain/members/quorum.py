@@ -1,15 +1,16 @@
-"""The verdict on quorum: held, held without tolerance, lost but able to return, or not to be found out from here.
+"""Evaluation of a cluster's quorum from the members' responses.
 
-What it rests on, most telling first:
-1. A linearizable read that was answered. etcd serves it only after a majority has confirmed the leader
-   (v3_server.go, linearizableReadNotify), so one such answer is proof. A read that was *denied* proves it as well: the
-   permission is looked at after the majority has spoken (v3_server.go, Range).
-2. The voters of the newest member list; learners do not count. Where raft contradicts that list, both readings are
-   worked out and the one that lets fewer of them fail counts.
-3. Who answers us, and which leader they name.
+The evidence, from strongest to weakest, is:
 
-That quorum is lost *for good* never follows from here: a silent member may come back with its data. It takes evidence
-from the nodes, or a person's word, and belongs to recovery.
+1. A successful linearizable read. etcd serves it only after a majority confirms the leader (v3_server.go,
+   linearizableReadNotify). A denied read also confirms quorum, because permissions are checked after that step
+   (v3_server.go, Range).
+2. The voting members in the newest member list. If the Raft configuration contradicts the list, both are evaluated and
+   the lower fault tolerance is reported.
+3. The members that respond, and the leader that each reports.
+
+This module never concludes that quorum is permanently lost, because an unreachable member may return with its data. The
+recovery assessment decides that, based on node inspection or the user's confirmation.
 """
 
 from __future__ import annotations
@@ -45,8 +46,11 @@ _ASK_LONGER = hint(
 
 
 class QuorumVerdict(StrEnum):
-    """`cannot-tell` comes with what would tell (`Quorum.would_tell`). `not-asked`: no members are configured, as where
-    only backups of another tool are watched."""
+    """The quorum status that a health check reports.
+
+    For `cannot-tell`, `Quorum.would_tell` suggests how to find out. `not-asked` means that no members are configured,
+    for example when only external backups are monitored.
+    """
 
     HELD = "held"
     HELD_WITHOUT_TOLERANCE = "held-without-tolerance"
@@ -61,27 +65,27 @@ class QuorumVerdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Ballot:
-    """What the arithmetic needs. `voters` is None while no member list is known.
-
-    `answering`: voters whose status came. `agreeing`: of those, the ones that know a leader and did not fail a
-    linearizable read. `reads_asked`, `reads_proven`: linearizable reads put, and answered or denied. `behind_leader`:
-    most voters, itself included, that name one voter which itself claims to lead.
-    """
+    """The member and response counts that determine the quorum verdict."""
 
     voters: int | None
+    """The number of voting members, or None if the member list is unknown."""
     answering: int
+    """The number of voting members that returned a status."""
     agreeing: int
+    """The number of responding voting members that have a leader and did not fail a linearizable read."""
     reads_asked: int
     reads_proven: int
+    """The number of linearizable reads that confirmed quorum, by succeeding or by being denied."""
     behind_leader: int
+    """The size of the largest group that consists of a responding leader and the voting members that follow it."""
     any_answers: bool
     any_names_a_leader: bool
     refusing: int = 0
-    """Voters that run and refuse us alone, so that their part in the quorum cannot be seen from here."""
+    """The number of running voting members that reject this client, so their participation is unknown."""
 
     @property
     def refuse(self) -> str:
-        """What those do, for a sentence that counts them."""
+        """The singular or plural phrase that follows the number of rejecting members in a message."""
         return (
             "is running but rejects the connection" if self.refusing == 1 else "are running but reject the connection"
         )
@@ -89,9 +93,10 @@ class Ballot:
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
-    """The verdict with its arithmetic. `tolerance` is how many more voters may fail; None: not known.
+    """A quorum verdict and the counts that support it.
 
-    `view_is_partial`: the members hold quorum, but too few of them answer *us* to count it.
+    `tolerance` is the number of additional voting members that can fail, or None if unknown. `view_is_partial` is true
+    if the cluster has quorum, but too few members are reachable from this machine to calculate the tolerance.
     """
 
     verdict: QuorumVerdict
@@ -106,9 +111,10 @@ class Quorum:
 
 
 def judge_quorum(view: ClusterView, *, is_our_fault: bool = False, ask_the_nodes: str = "") -> Quorum:
-    """Return the verdict on the cluster in view. `is_our_fault`: no member answers for a reason on this machine.
+    """Determine whether the cluster has quorum.
 
-    `ask_the_nodes` is a command that looks at the nodes themselves, empty where there is none.
+    `is_local_fault` is true if a problem on this machine prevented all queries. `inspect_command` is an optional
+    command to suggest for inspecting the nodes.
     """
     if is_our_fault:
         reason = "no member could be queried from this machine"
@@ -118,145 +124,165 @@ def judge_quorum(view: ClusterView, *, is_our_fault: bool = False, ask_the_nodes
 
 
 def _worse_reading(view: ClusterView) -> Quorum:
-    """Return the verdict with raft's voters, or with those of the member list where that is worse,
-    and name who is in dispute."""
+    """Evaluate quorum with both the Raft configuration and the member list, and return the less tolerant result.
+
+    The reason lists the members whose roles differ between the two.
+    """
     by_raft = decide(count_ballot(view))
     by_list = decide(count_ballot(replace(view, members=view.shown)))
-    are_counted = by_raft.tolerance is not None and by_list.tolerance is not None
-    worse = by_list if are_counted and (by_list.tolerance or 0) < (by_raft.tolerance or 0) else by_raft
-    told = (
-        f"{each.member.label} is listed as a voting member but never votes"
-        if each.never_votes
-        else f"{each.member.label} is listed as a learner but votes"
-        for each in view.disputed
-    )
-    return replace(worse, reason=f"{worse.reason} ({'; '.join(told)})")
+    worse = by_raft
+    if by_raft.tolerance is not None and by_list.tolerance is not None and by_list.tolerance < by_raft.tolerance:
+        worse = by_list
+
+    notes = []
+    for dispute in view.disputed:
+        if dispute.never_votes:
+            notes.append(f"{dispute.member.label} is listed as a voting member but never votes")
+        else:
+            notes.append(f"{dispute.member.label} is listed as a learner but votes")
+    return replace(worse, reason=f"{worse.reason} ({'; '.join(notes)})")
 
 
 def may_be_electing(view: ClusterView) -> bool:
-    """Tell whether enough voters answer to elect a leader, and one of them knows none or waited for one in vain.
+    """Return whether a leader election may be in progress.
 
-    On Talos no node shows a member list meanwhile: then every endpoint that was asked counts as a voter.
+    This is the case if a majority responds, but one of those members has no leader or did not respond to a read. Talos
+    returns no member list during an election, so every queried endpoint then counts as a voting member.
     """
-    ballot = count_ballot(view)
-    voters = len(view.answering) + len(view.silent) if ballot.voters is None else ballot.voters
-    return ballot.answering >= quorum_size(voters) and any(
-        e.quorum_read.failure_code in _UNANSWERED or not status_of(e).leader_id for e in _voters_that_answer(view)
+    counts = count_ballot(view)
+    voters = len(view.answering) + len(view.silent) if counts.voters is None else counts.voters
+    return counts.answering >= quorum_size(voters) and any(
+        endpoint.quorum_read.failure_code in _UNANSWERED or not status_of(endpoint).leader_id
+        for endpoint in _voters_that_answer(view)
     )
 
 
 def count_ballot(view: ClusterView) -> Ballot:
-    """Return the counts behind a verdict."""
-    present = _voters_that_answer(view)
-    reads = [e.quorum_read for e in view.answering if e.quorum_read.was_asked]
+    reachable_voters = _voters_that_answer(view)
+    reads = [endpoint.quorum_read for endpoint in view.answering if endpoint.quorum_read.was_asked]
     return Ballot(
         voters=None if view.members is None else len(view.members.voters),
-        answering=len(present),
-        agreeing=sum(
-            bool(status_of(e).leader_id) and not (e.quorum_read.failure and not _proves_quorum(e)) for e in present
-        ),
+        answering=len(reachable_voters),
+        agreeing=sum(_participates(endpoint) for endpoint in reachable_voters),
         reads_asked=len(reads),
-        reads_proven=sum(_proves_quorum(e) for e in view.answering),
-        behind_leader=_behind_leader(present),
+        reads_proven=sum(_proves_quorum(endpoint) for endpoint in view.answering),
+        behind_leader=_behind_leader(reachable_voters),
         any_answers=bool(view.answering),
-        # A learner holds no elections, and names the last leader for ever.
+        # A learner never starts an election, so it keeps reporting its last leader indefinitely.
         any_names_a_leader=any(status.leader_id for _, status in view.statuses if not status.is_learner),
         refusing=_refusing(view),
     )
 
 
+def _participates(endpoint: EndpointObservation) -> bool:
+    if not status_of(endpoint).leader_id:
+        return False
+    return endpoint.quorum_read.failure is None or _proves_quorum(endpoint)
+
+
 def _refusing(view: ClusterView) -> int:
-    """Count the voters that refuse only us; without a list every endpoint counts. One that no member
-    hears is left out."""
+    """Count the voting members that are running but reject this client.
+
+    A member is excluded if the metrics show that no peer is connected to it. Without a member list, every endpoint
+    counts as a voting member.
+    """
     if view.members is None:
         return sum(refuses_us(endpoint) for endpoint in view.silent)
-    heard = [m.active_peers for e in view.answering if (m := e.http.metrics.value) is not None and m.active_peers]
-    found = [row.member.id for row in view.listed if not row.member.is_learner and row.refuses_us]
-    return sum(not heard or any(peers.get(member_id) for peers in heard) for member_id in found)
+
+    peer_maps = []
+    for endpoint in view.answering:
+        metrics = endpoint.http.metrics.value
+        if metrics is not None and metrics.active_peers:
+            peer_maps.append(metrics.active_peers)
+    rejecting_ids = [row.member.id for row in view.listed if not row.member.is_learner and row.refuses_us]
+    return sum(not peer_maps or any(peers.get(member_id) for peers in peer_maps) for member_id in rejecting_ids)
 
 
 def _voters_that_answer(view: ClusterView) -> list[EndpointObservation]:
-    voters = None if view.members is None else {m.id for m in view.members.voters}
-    return [e for e, status in view.statuses if (voters is None or status.member_id in voters)]
+    voters = None if view.members is None else {member.id for member in view.members.voters}
+    return [endpoint for endpoint, status in view.statuses if (voters is None or status.member_id in voters)]
 
 
-def decide(ballot: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
-    """Return the verdict that the counts allow. `inspect_nodes` is the hint to give if no member responds."""
-    if ballot.any_answers and ballot.reads_proven:
-        return _held(ballot)
-    voters = ballot.voters
-    needed = quorum_size(ballot.voters or 0)
-    answer = f"{_out_of(ballot.answering, voters or 0)} responded"
-    cases = (  # the first that holds counts; one that says what would tell more leaves the verdict open
-        (
-            not ballot.any_answers and ballot.refusing,
-            f"{count(ballot.refusing, 'member')} {ballot.refuse}",
-            _ASK_WITH_ACCESS,
-        ),
-        (not ballot.any_answers, "no member responded", inspect_nodes),
-        (
-            voters is None and (ballot.any_names_a_leader or not ballot.reads_asked),
-            "no member returned the member list, so the voting members are unknown",
-            _ASK_AGAIN,
-        ),
-        (not ballot.reads_asked, "no linearizable read was attempted", _ASK_AGAIN),
-        # Talos shows a list only through quorum
-        (voters is None, "the member list is unavailable, and no responding member has a leader", ""),
-        (
-            ballot.behind_leader >= needed,
-            "a majority of members agree on a leader, but every linearizable read timed out",
-            _ASK_LONGER,
-        ),
-        (ballot.answering >= needed, f"{answer}, but too few agree on a reachable leader", ""),
-        (
-            ballot.answering + ballot.refusing >= needed,
-            f"{answer}, and {ballot.refusing} {ballot.refuse}",
-            _ASK_WITH_ACCESS,
-        ),
-        (ballot.any_names_a_leader, f"{answer} and reported a leader, but no linearizable read succeeded", _ASK_LONGER),
-        (
-            True,
-            f"{answer} (quorum requires {needed}), and no responding member has a leader",
-            "",
-        ),
-    )
-    reason, would_tell = next((reason, would_tell) for holds, reason, would_tell in cases if holds)
-    verdict = QuorumVerdict.CANNOT_TELL if would_tell else QuorumVerdict.LOST_MAY_RETURN
-    return _counted(ballot, verdict, reason, would_tell=would_tell)
+def decide(counts: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
+    """Return the quorum verdict for the counts. `inspect_nodes` is the hint to show if no member responds."""
+    if not counts.any_answers:
+        if counts.refusing:
+            return _undetermined(counts, f"{count(counts.refusing, 'member')} {counts.refuse}", _ASK_WITH_ACCESS)
+        return _undetermined(counts, "no member responded", inspect_nodes)
+    if counts.reads_proven:
+        return _held(counts)
+    return _decide_without_read(counts)
 
 
-def _held(ballot: Ballot) -> Quorum:
-    if ballot.voters is None:
+def _decide_without_read(counts: Ballot) -> Quorum:
+    """Return the verdict for a cluster whose members responded but did not complete a linearizable read."""
+    if counts.voters is None and (counts.any_names_a_leader or not counts.reads_asked):
+        reason = "no member returned the member list, so the voting members are unknown"
+        return _undetermined(counts, reason, _ASK_AGAIN)
+    if not counts.reads_asked:
+        return _undetermined(counts, "no linearizable read was attempted", _ASK_AGAIN)
+    if counts.voters is None:
+        # Talos returns the member list only if the cluster has quorum.
+        return _lost(counts, "the member list is unavailable, and no responding member has a leader")
+    return _decide_by_majority(counts, counts.voters)
+
+
+def _decide_by_majority(counts: Ballot, voters: int) -> Quorum:
+    needed = quorum_size(voters)
+    responded = f"{_out_of(counts.answering, voters)} responded"
+    if counts.behind_leader >= needed:
+        reason = "a majority of members agree on a leader, but every linearizable read timed out"
+        return _undetermined(counts, reason, _ASK_LONGER)
+    if counts.answering >= needed:
+        return _lost(counts, f"{responded}, but too few agree on a reachable leader")
+    if counts.answering + counts.refusing >= needed:
+        return _undetermined(counts, f"{responded}, and {counts.refusing} {counts.refuse}", _ASK_WITH_ACCESS)
+    if counts.any_names_a_leader:
+        reason = f"{responded} and reported a leader, but no linearizable read succeeded"
+        return _undetermined(counts, reason, _ASK_LONGER)
+    return _lost(counts, f"{responded} (quorum requires {needed}), and no responding member has a leader")
+
+
+def _undetermined(counts: Ballot, reason: str, next_step: str) -> Quorum:
+    return _counted(counts, QuorumVerdict.CANNOT_TELL, reason, would_tell=next_step)
+
+
+def _lost(counts: Ballot, reason: str) -> Quorum:
+    return _counted(counts, QuorumVerdict.LOST_MAY_RETURN, reason)
+
+
+def _held(counts: Ballot) -> Quorum:
+    if counts.voters is None:
         return Quorum(QuorumVerdict.HELD, "a linearizable read succeeded", view_is_partial=True)
-    needed = quorum_size(ballot.voters)
-    if ballot.answering < needed:
+    needed = quorum_size(counts.voters)
+    if counts.answering < needed:
         reason = (
             "a linearizable read succeeded, but this machine got a response from only "
-            f"{_out_of(ballot.answering, ballot.voters)}"
+            f"{_out_of(counts.answering, counts.voters)}"
         )
-        return _counted(ballot, QuorumVerdict.HELD, reason, view_is_partial=True)
-    healthy = min(ballot.voters, ballot.agreeing + ballot.refusing)
-    tolerance = max(0, fault_tolerance(voters=ballot.voters, healthy=healthy))
-    refusing = f", {ballot.refusing} {ballot.refuse}" if ballot.refusing else ""
+        return _counted(counts, QuorumVerdict.HELD, reason, view_is_partial=True)
+    healthy = min(counts.voters, counts.agreeing + counts.refusing)
+    tolerance = max(0, fault_tolerance(voters=counts.voters, healthy=healthy))
+    rejection_note = f", {counts.refusing} {counts.refuse}" if counts.refusing else ""
     reason = (
-        f"{_out_of(ballot.agreeing, ballot.voters)} {for_count(ballot.agreeing, 'is', 'are')} active{refusing}, "
+        f"{_out_of(counts.agreeing, counts.voters)} {for_count(counts.agreeing, 'is', 'are')} active{rejection_note}, "
         f"and quorum requires {needed}"
     )
-    if ballot.voters == 1:
+    if counts.voters == 1:
         reason = "the only voting member is active"
-    if ballot.agreeing < needed:
-        reason = f"a linearizable read succeeded, but only {_out_of(ballot.agreeing, ballot.voters)} responded in time"
+    if counts.agreeing < needed:
+        reason = f"a linearizable read succeeded, but only {_out_of(counts.agreeing, counts.voters)} responded in time"
     verdict = QuorumVerdict.HELD if tolerance else QuorumVerdict.HELD_WITHOUT_TOLERANCE
-    return _counted(ballot, verdict, reason, tolerance=tolerance)
+    return _counted(counts, verdict, reason, tolerance=tolerance)
 
 
 def _out_of(number: int, voters: int) -> str:
     return f"{number} of {count(voters, 'voting member')}"
 
 
-def _counted(ballot: Ballot, verdict: QuorumVerdict, reason: str, **more: Any) -> Quorum:
-    needed = None if ballot.voters is None else quorum_size(ballot.voters)
-    return Quorum(verdict, reason, ballot.voters, needed, ballot.answering, ballot.agreeing, **more)
+def _counted(counts: Ballot, verdict: QuorumVerdict, reason: str, **fields: Any) -> Quorum:
+    needed = None if counts.voters is None else quorum_size(counts.voters)
+    return Quorum(verdict, reason, counts.voters, needed, counts.answering, counts.agreeing, **fields)
 
 
 def _proves_quorum(endpoint: EndpointObservation) -> bool:
@@ -264,7 +290,7 @@ def _proves_quorum(endpoint: EndpointObservation) -> bool:
     return endpoint.quorum_read.is_known or (is_denied and bool(status_of(endpoint).leader_id))
 
 
-def _behind_leader(present: list[EndpointObservation]) -> int:
-    statuses = [status_of(endpoint) for endpoint in present]
-    leaders = {s.member_id for s in statuses if s.is_leader}
-    return max((sum(s.leader_id == leader for s in statuses) for leader in leaders), default=0)
+def _behind_leader(reachable_voters: list[EndpointObservation]) -> int:
+    statuses = [status_of(endpoint) for endpoint in reachable_voters]
+    leaders = {status.member_id for status in statuses if status.is_leader}
+    return max((sum(status.leader_id == leader for status in statuses) for leader in leaders), default=0)

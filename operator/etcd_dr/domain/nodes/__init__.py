@@ -1,1 +1,1 @@
-"""Control-plane nodes: what a look at one shows, and what sets one platform apart from another."""
+"""The observed state of control-plane nodes, and the differences between the platforms that run etcd."""

@@ -1,7 +1,7 @@
-"""The two settings of Bitnami's chart by which its scripts delete a member's data, and how they are turned off.
+"""Detection of the two settings in Bitnami's etcd chart that can delete a member's data.
 
-Both are read from the container, so they are found in copies of the chart too. Sources: bitnami/containers, `libetcd.sh`
-(etcd_initialize, was_etcd_member_removed) and `prestop.sh`.
+The settings are read from the container spec, so they are also detected in forks of the chart. Sources:
+bitnami/containers, `libetcd.sh` (etcd_initialize, was_etcd_member_removed) and `prestop.sh`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,11 @@ _RESTORES = "ETCD_DISASTER_RECOVERY"
 
 @dataclass(frozen=True, slots=True)
 class ScriptSetting:
-    """`is_on` is asked of etcd's container and its variables; `off` is the patch of that container that ends it."""
+    """A chart setting that enables a destructive script.
+
+    `is_enabled` takes the etcd container and its environment variables. `disable_patch` is the container patch that
+    disables the setting.
+    """
 
     name: str
     title: str
@@ -29,18 +33,34 @@ class ScriptSetting:
         return report.statefulset is not None and self._is_in(report.statefulset, report)
 
     def pods_with_it(self, report: StatefulSetReport) -> list[str]:
-        """Return the pods that were made with it and have a node: a changed template changes none of them."""
-        if (found := report.statefulset) is None:
-            return []
-        placed = {name: pod for name, pod in sorted(report.pods.items()) if pod["spec"].get("nodeName")}
-        as_sets = {name: {**found.document, "spec": {**found.spec, "template": pod}} for name, pod in placed.items()}
-        return [name for name, made in as_sets.items() if self._is_in(StatefulSet(made, found.container_name), report)]
+        """Return the names of the scheduled pods that have this setting enabled.
 
-    def _is_in(self, found: StatefulSet, report: StatefulSetReport) -> bool:
-        return self.is_on(found.container, found.command(found.pod_name(0), report.values).environment)
+        Existing pods keep the setting even after it is removed from the template.
+        """
+        statefulset = report.statefulset
+        if statefulset is None:
+            return []
+
+        names = []
+        for name, pod in sorted(report.pods.items()):
+            if not pod["spec"].get("nodeName"):
+                continue
+            # Substitute the pod for the template, so that its variables are resolved in the same way.
+            document = {**statefulset.document, "spec": {**statefulset.spec, "template": pod}}
+            if self._is_in(StatefulSet(document, statefulset.container_name), report):
+                names.append(name)
+        return names
+
+    def _is_in(self, statefulset: StatefulSet, report: StatefulSetReport) -> bool:
+        return self.is_on(
+            statefulset.container, statefulset.command(statefulset.pod_name(0), report.values).environment
+        )
 
     def turn_off(self, report: StatefulSetReport) -> str:
-        """Return the command that takes it out of the template. With OnDelete in the same patch no pod restarts for it."""
+        """Return the kubectl command that disables this setting in the pod template.
+
+        The patch also sets the update strategy to OnDelete, so that no pod restarts.
+        """
         name = report.statefulset.container["name"] if report.statefulset else "etcd"
         spec = {
             "updateStrategy": {"type": "OnDelete", "rollingUpdate": None},
@@ -52,7 +72,7 @@ class ScriptSetting:
 
 
 def roll_pods(report: StatefulSetReport) -> str:
-    """Return the command by which the pods are made anew from a changed template, one after the other."""
+    """Return the kubectl command that rolls out the current template, one pod at a time."""
     return report.kubectl(
         "patch", "statefulset", report.name, "-p", '{"spec":{"updateStrategy":{"type":"RollingUpdate"}}}'
     )

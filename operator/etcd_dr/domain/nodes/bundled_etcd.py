@@ -1,4 +1,11 @@
-"""The etcd version that each release of Kubernetes, Talos, k3s and RKE2 includes."""
+"""The etcd version that each release of Kubernetes, Talos, k3s and RKE2 includes.
+
+The versions come from these files at the release tags:
+
+- Kubernetes: cmd/kubeadm/app/constants/constants.go (SupportedEtcdVersion).
+- Talos: pkg/machinery/constants (DefaultEtcdVersion), and the release notes for the newest releases.
+- RKE2, which uses the same etcd as k3s: scripts/version.sh.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from etcd_dr.domain.cluster import EtcdVersion
 
+# Each table maps a distribution's minor version to (first patch release, etcd version) pairs, in ascending order.
 KUBEADM_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
     30: ((0, "3.5.12"), (14, "3.5.15")),
     31: ((0, "3.5.15"), (14, "3.5.24")),
@@ -37,7 +45,6 @@ K3S_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
     35: ((0, "3.6.6"), (1, "3.6.7"), (6, "3.6.12"), (7, "3.6.14")),
     36: ((0, "3.6.7"), (2, "3.6.12"), (3, "3.6.14")),
 }
-"""By the minor of the distribution: from which patch on it brings which etcd."""
 RELEASES_BY_DISTRIBUTION = {
     "Kubernetes": KUBEADM_RELEASES,
     "Talos": TALOS_RELEASES,
@@ -47,10 +54,10 @@ RELEASES_BY_DISTRIBUTION = {
 
 
 def releases() -> Iterator[tuple[str, str]]:
-    """Yield each minor of a distribution with the etcd that it brings, and from which patch on another one."""
+    """Yield a (distribution release, etcd versions) table row for each minor release of each distribution."""
     for name, table in (("Kubernetes", KUBEADM_RELEASES), ("Talos", TALOS_RELEASES), ("k3s, RKE2", K3S_RELEASES)):
-        for minor, steps in table.items():
-            (_, first), *later = steps
+        for minor, entries in table.items():
+            (_, first), *later = entries
             yield (
                 f"{name} 1.{minor}",
                 "; ".join([first, *(f"{etcd} since 1.{minor}.{patch}" for patch, etcd in later)]),
@@ -58,18 +65,19 @@ def releases() -> Iterator[tuple[str, str]]:
 
 
 def that_bring(etcd: EtcdVersion, distribution: str) -> str:
-    """Return the releases of a distribution that bring this etcd or a newer patch of it:
-    `1.32.12 and newer patches, 1.33.8 to 1.33.10`."""
-    found = []
-    for minor, steps in RELEASES_BY_DISTRIBUTION[distribution].items():
+    """Describe the distribution's releases that include this etcd version or a later patch of it.
+
+    For example: `1.32.12 and later patches, 1.33.8 to 1.33.10`.
+    """
+    ranges = []
+    for minor, entries in RELEASES_BY_DISTRIBUTION[distribution].items():
         patches = [
             patch
-            for patch, text in steps
-            if (brought := EtcdVersion.parse(text)) and brought >= etcd and brought.minor_line == etcd.minor_line
+            for patch, text in entries
+            if (bundled := EtcdVersion.parse(text)) and bundled >= etcd and bundled.minor_line == etcd.minor_line
         ]
         if patches:
-            after = next((patch for patch, _ in steps if patch > patches[-1]), None)
-            found.append(
-                f"1.{minor}.{patches[0]} {'and later patches' if after is None else f'to 1.{minor}.{after - 1}'}"
-            )
-    return ", ".join(found)
+            next_patch = next((patch for patch, _ in entries if patch > patches[-1]), None)
+            range_end = "and later patches" if next_patch is None else f"to 1.{minor}.{next_patch - 1}"
+            ranges.append(f"1.{minor}.{patches[0]} {range_end}")
+    return ", ".join(ranges)

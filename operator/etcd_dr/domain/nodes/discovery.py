@@ -1,7 +1,7 @@
-"""Values and rules for finding the nodes of a cluster that no configuration describes.
+"""Discovery of a cluster's nodes when the configuration does not list them.
 
 Member lists come from live members, from a node's database or from a snapshot manifest. A manifest can be forged, so
-only a plain host name or IP address is taken from a member, never a user name, a port or an ssh option.
+only a plain hostname or IP address is taken from a member, never a username, a port or an ssh option.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class ListedMember(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ClientFiles:
-    """Paths on a node of a CA bundle, a certificate and its key. An empty path is not set."""
+    """The paths of a CA bundle, a client certificate and its key on a node. Unset paths are empty."""
 
     cacert: str = ""
     cert: str = ""
@@ -103,7 +103,7 @@ class DiscoveredNode:
 
 
 def routable_hosts(urls: Iterable[str]) -> list[str]:
-    """Return the valid hosts of these URLs that mean the same machine everywhere, in order."""
+    """Return the hosts of the URLs in order, skipping invalid, wildcard and loopback hosts."""
     hosts = []
     for url in urls:
         try:
@@ -157,7 +157,10 @@ def node_name(text: str) -> str:
 
 
 def with_unique_names(nodes: Iterable[DiscoveredNode]) -> tuple[DiscoveredNode, ...]:
-    """Return the nodes sorted by name. A node without a name gets that of its member, if that name is unique."""
+    """Give each node a unique name and return the nodes sorted by name.
+
+    An unnamed node uses its member's name. Nodes with duplicate names use their addresses instead.
+    """
     named = [replace(node, name=node.name or _default_name(node)) for node in nodes]
     counts = Counter(node.name for node in named)
     unique = (node if counts[node.name] == 1 else replace(node, name=node_name(node.address)) for node in named)

@@ -1,12 +1,13 @@
-"""k3s, RKE2 and k0s: how a server is recognised, where it has what belongs to its etcd, and which commands restore it.
+"""Detection, file locations and restore instructions for k3s, RKE2 and k0s servers.
 
-- They run etcd themselves, with settings of their own, and restore it with commands of their own. `etcd-dr` names
-  those, with what is known of the server filled in; it does not carry them out.
-- `--data-dir` moves everything below `root`. It may stand in the unit, in config.yaml and in config.yaml.d, where the
-  last one counts (k3s: pkg/configfilearg/parser.go); a flag of the command counts before all of them.
-- A reset that is typed by hand gets neither the flags of the unit nor its environment, so the command has both; but
-  no secret: the token is read from its file.
-- Steps are hints. Like the manual steps of a plan, they start with `NODE: ` if they apply to a known node.
+These distributions manage etcd themselves and have their own restore commands. etcd-dr prints those commands but does
+not run them. As in a recovery plan, a manual step for a known node starts with `NODE: `.
+
+`--data-dir` changes the server's root directory. It can be set in config.yaml, config.yaml.d or the systemd unit, in
+increasing order of precedence (k3s: pkg/configfilearg/parser.go).
+
+A manual cluster reset does not inherit the unit's flags or environment, so the printed command includes both. Flags
+that contain secrets are omitted, and the server reads the token from its file.
 """
 
 from __future__ import annotations
@@ -18,19 +19,23 @@ from pathlib import PurePosixPath
 
 from etcd_dr.hints import ShellCommand, hint
 
-_TOKEN = "server/token"  # noqa: S105 - where it lies
+_TOKEN = "server/token"  # noqa: S105 - a path, not a secret
 _NOT_FOR_A_RESET = ("--server", "--cluster-reset", "--etcd-s3", "--token", "--agent-token", "--vpn-auth")
 _NAMES_ANOTHER = "--server|K3S_URL=|^.?server.? *:"
 FETCH_RAISED = "etcd-dr snapshot fetch --raised"
-"""The command that writes a file which these distributions can restore: they raise no revisions themselves. `--to FILE` follows."""
+"""The command that downloads a snapshot with a revision bump, which these distributions cannot apply themselves.
+
+Callers append `--to FILE`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Distribution:
-    """Paths are below `root`, but for `settings`, the file of people. `metrics_url` answers on the server itself only.
+    """The default paths and commands of a Kubernetes distribution that embeds etcd.
 
-    `program` serves with the word `role`. `told_in` are the files that say which server it joins. What is empty, a
-    distribution does not have.
+    Relative paths are resolved against `root`. A field is empty if it does not apply to the distribution. `subcommand`
+    makes `program` run as a server. `join_config_paths` lists the files that can specify which server to join.
+    `metrics_url` is reachable only from the server itself.
     """
 
     name: str
@@ -70,7 +75,8 @@ RKE2 = Distribution(
     root="/var/lib/rancher/rke2",
     settings="/etc/rancher/rke2/config.yaml",
     join_port=9345,
-    stop="systemctl stop rke2-server\nrke2-killall.sh",  # the unit's end leaves the containers, etcd among them (rke2#963)
+    # Stopping the unit leaves the containers running, including etcd (rke2#963).
+    stop="systemctl stop rke2-server\nrke2-killall.sh",
     kubectl="{root}/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
     told_in="/etc/rancher/rke2",
 )
@@ -97,10 +103,10 @@ DISTRIBUTIONS = (K3S, RKE2, K0S)
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One server of a distribution, as far as it is known; without more than that, everything is where it usually is.
+    """A k3s, RKE2 or k0s server. Unknown paths default to the distribution's standard locations.
 
-    `flags` are those of its unit, behind the word `server`; `environment_files` are the unit's. `joins` is the URL at
-    which it joined the others, from `server:`; empty: it is the first one; None: not known.
+    `flags` and `environment_files` come from the server's systemd unit. `join_url` is the `server:` setting. It is
+    empty on the first server of a cluster, and None if unknown.
     """
 
     distribution: Distribution
@@ -110,32 +116,32 @@ class Server:
     joins: str | None = None
 
     def path(self, below: str) -> str:
-        """Return where something lies that a Distribution names."""
+        """Resolve a path relative to the server's root directory."""
         return f"{self.root or self.distribution.root}/{below}"
 
     @property
     def data_dir(self) -> str:
-        """etcd's data directory, which has its settings as well (`config`)."""
+        """The etcd data directory, which also contains etcd's `config` file."""
         return self.path(self.distribution.data)
 
     @property
     def token_file(self) -> str:
-        """The server token, without which a snapshot restores nothing; empty: there is none."""
+        """The path of the server token that a restore requires, or an empty string if the distribution has no token."""
         return self.path(self.distribution.token) if self.distribution.token else ""
 
     @property
     def tls_files(self) -> tuple[str, str, str]:
-        """The authority, certificate and key with which etcd is asked."""
-        own = self.distribution
-        return self.path(own.authority), self.path(own.certificate), self.path(own.key)
+        """The paths of the CA certificate, client certificate and key for connecting to etcd."""
+        distribution = self.distribution
+        return self.path(distribution.authority), self.path(distribution.certificate), self.path(distribution.key)
 
     @property
     def endpoint(self) -> str:
-        """Where its etcd answers on the server itself."""
+        """The client URL of the server's local etcd member."""
         return "https://127.0.0.1:2379"
 
     def connection_flags(self) -> str:
-        """Return the flags with which `etcd-dr` and etcdctl ask this server's own etcd."""
+        """Return the `etcd-dr` and etcdctl flags for connecting to this server's etcd member."""
         flags = zip(("--cacert", "--cert", "--key"), self.tls_files, strict=True)
         return " ".join([f"--endpoints {self.endpoint}", *(f"{flag} {shlex.quote(path)}" for flag, path in flags)])
 
@@ -143,65 +149,75 @@ class Server:
         return f"{self.distribution.kubectl.format(root=self.root or self.distribution.root)} {words}"
 
     def restore(self, file: str) -> str:
-        """Return the command that makes a new cluster from a file, with this server as its only member.
+        """Return the k3s or RKE2 command that restores a snapshot file as a single-member cluster.
 
-        Every server is stopped, and `server:` is not set. The command ends by itself. For k3s and RKE2.
+        All servers must be stopped, and the `server:` setting must be unset. The command exits after the restore.
         """
-        own = self.distribution
-        words = [own.program, own.role, *_for_a_reset(self.flags), "--cluster-reset", "--etcd-s3=false"]
+        distribution = self.distribution
+        words = [
+            distribution.program,
+            distribution.role,
+            *_for_a_reset(self.flags),
+            "--cluster-reset",
+            "--etcd-s3=false",
+        ]
         command = shlex.join([*words, f"--cluster-reset-restore-path={file}"])
         if not self.environment_files:
             return command
-        read = f"for file in {shlex.join(self.environment_files)}; do if [ -f $file ]; then . $file; fi; done"
-        return f"(set -a; {read}; {command})"
+        load_environment = (
+            f"for file in {shlex.join(self.environment_files)}; do if [ -f $file ]; then . $file; fi; done"
+        )
+        return f"(set -a; {load_environment}; {command})"
 
     @property
     def start(self) -> str:
-        """The command that starts this server, and its etcd with it."""
+        """The command that starts the server and its embedded etcd."""
         return f"systemctl start {self.distribution.unit.removesuffix('.service')}"
 
     def join_anew(self, first: str = "a running server", *, has_data: bool = True, subject: str = "this server") -> str:
-        """Return a hint for rejoining this server as a new member. `first` is the server that it joins."""
-        own = self.distribution
-        away = f"mv {self.data_dir} {self.data_dir}-$(date +%s) && " if has_data else ""
+        """Return a hint for rejoining this server to `existing_server` as a new member."""
+        distribution = self.distribution
+        move_data = f"mv {self.data_dir} {self.data_dir}-$(date +%s) && " if has_data else ""
         return hint(
             f"Join {subject} to {first} as a new member.",
             f"Join one server at a time. The `server:` setting must point to {first} "
-            f"(https://ADDRESS:{own.join_port}). Without this setting, the server bootstraps an empty cluster.",
+            f"(https://ADDRESS:{distribution.join_port}). "
+            "Without this setting, the server bootstraps an empty cluster.",
             f"Run this command on {subject} (it does nothing if `server:` is not set):",
-            ShellCommand(f"grep -rqsE -e '{_NAMES_ANOTHER}' {own.told_in} && {away}{self.start}"),
+            ShellCommand(f"grep -rqsE -e '{_NAMES_ANOTHER}' {distribution.told_in} && {move_data}{self.start}"),
         )
 
     def restore_steps(
         self, fetch: str = FETCH_RAISED, *, node: str = "", others: Mapping[str, bool] | None = None
     ) -> Iterator[str]:
-        """Yield the steps by which a cluster of k3s or RKE2 is restored on this server, which is `node`.
+        """Yield the manual steps for restoring a k3s or RKE2 cluster on this server.
 
-        `others` are the other servers, and whether they have data. `fetch` writes the file, without `--to`.
+        `node` is this server's name. `others` maps the name of each other server to whether it has data. `fetch` is the
+        command that downloads the snapshot, without `--to`.
         """
-        own = self.distribution
-        here = f"{node}: " if node else ""
+        distribution = self.distribution
+        prefix = f"{node}: " if node else ""
         file = "/root/etcd.db"
-        there = "" if node else " on the server that you are restoring"
-        settings = f"$(ls {own.settings} {own.settings}.d/*.yaml 2>/dev/null)"
+        location = "" if node else " on the server that you are restoring"
+        settings = f"$(ls {distribution.settings} {distribution.settings}.d/*.yaml 2>/dev/null)"
         yield hint(
             "Download the snapshot with a revision bump:",
             ShellCommand(f"{fetch} --to {file}"),
             f"Copy the file to the same path on {node or 'the server that you want to restore'}.",
         )
-        yield hint(f"Stop {own.name} and its etcd on every server:", ShellCommand(own.stop))
+        yield hint(f"Stop {distribution.name} and its etcd on every server:", ShellCommand(distribution.stop))
         if self.joins != "":
             yield hint(
-                f"{here}Comment out the `server:` setting{there}, because it prevents a cluster reset:",
+                f"{prefix}Comment out the `server:` setting{location}, because it prevents a cluster reset:",
                 ShellCommand(f"sed -i -E 's/^.?server.? *:/#reset &/' {settings}"),
             )
         yield hint(
-            f"{here}Restore the snapshot file{there}.",
+            f"{prefix}Restore the snapshot file{location}.",
             f"This command requires the server token ({self.token_file}) and exits when the restore is complete:",
             ShellCommand(self.restore(file)),
         )
         yield hint(
-            f"{here}Start {own.name}{there}, then wait until the readiness check prints `ok`:",
+            f"{prefix}Start {distribution.name}{location}, then wait until the readiness check prints `ok`:",
             ShellCommand(self.start),
             ShellCommand(self.kubectl("get --raw /readyz")),
         )
@@ -211,9 +227,9 @@ class Server:
             yield f"{other}: {self.join_anew(node or 'the restored server', has_data=has_data)}"
         if self.joins != "":
             yield hint(
-                f"{here}Re-enable the `server:` setting{there}:", ShellCommand(f"sed -i 's/^#reset //' {settings}")
+                f"{prefix}Re-enable the `server:` setting{location}:", ShellCommand(f"sed -i 's/^#reset //' {settings}")
             )
-        secret = f"NODE.node-password.{own.program}"
+        secret = f"NODE.node-password.{distribution.program}"
         yield (
             hint(
                 "If a reinstalled node reports `Node password rejected`, delete its node password:",
@@ -223,69 +239,88 @@ class Server:
 
 
 def server_started_by(command: Sequence[str]) -> Server | None:
-    """Return the server that a command starts, as a unit or a process has it; None: it is no server of these."""
-    words = [word for part in command for word in part.split()]  # k3s writes its whole command line into the first word
-    for own in DISTRIBUTIONS:
-        if words and PurePosixPath(words[0]).name == own.program and own.role in words[1:]:
-            flags = tuple(words[words.index(own.role) + 1 :])
-            return _configured(Server(own, flags=flags), _pairs(flags))
+    """Parse a command line into a server, or return None if it does not start a k3s, RKE2 or k0s server."""
+    # k3s rewrites its process title so that the first argument contains the entire command line.
+    words = [word for part in command for word in part.split()]
+    for distribution in DISTRIBUTIONS:
+        if words and PurePosixPath(words[0]).name == distribution.program and distribution.role in words[1:]:
+            flags = tuple(words[words.index(distribution.role) + 1 :])
+            return _configured(Server(distribution, flags=flags), _pairs(flags))
     return None
 
 
 def server_with(path: str) -> Server | None:
-    """Return the server that has its etcd's data, certificates, token or snapshots at a path; None: it is of none of these.
+    """Infer a server from the path of its etcd data, certificates, token or snapshots.
 
-    Below another root than the usual ones, data is RKE2's: k3s and k0s have no etcd that is seen from outside, as a
-    pod is.
+    Returns None if the path matches no distribution. An ambiguous path under a custom root is attributed to RKE2,
+    because only RKE2 runs etcd as a separately visible pod.
     """
-    found = []
-    for own in (RKE2, K3S, K0S):
-        for below in filter(None, (own.data, own.authority, own.certificate, own.key, own.token, own.snapshots)):
-            root = path.rstrip("/").removesuffix(f"/{below}")
-            if root == own.root:
-                return Server(own)
-            if below.startswith("server/") and path.rstrip("/") != root:  # kubeadm has names of k0s elsewhere
-                found.append(Server(own, root=root))
-    return next((server for server in found if server.distribution.program in server.root), next(iter(found), None))
+    candidates = []
+    for distribution in (RKE2, K3S, K0S):
+        for relative_path in filter(
+            None,
+            (
+                distribution.data,
+                distribution.authority,
+                distribution.certificate,
+                distribution.key,
+                distribution.token,
+                distribution.snapshots,
+            ),
+        ):
+            root = path.rstrip("/").removesuffix(f"/{relative_path}")
+            if root == distribution.root:
+                return Server(distribution)
+            # k0s paths match only under the default root, because kubeadm uses the same relative paths.
+            if relative_path.startswith("server/") and path.rstrip("/") != root:
+                candidates.append(Server(distribution, root=root))
+    fallback = candidates[0] if candidates else None
+    return next((server for server in candidates if server.distribution.program in server.root), fallback)
 
 
 def server_of_unit(unit: str) -> Server | None:
-    """Return the server that a unit of this name starts, where it is known by that."""
-    return next(
-        (Server(own) for own in DISTRIBUTIONS if own.unit.removesuffix(".service") == unit.removesuffix(".service")),
-        None,
-    )
+    """Return the server for a systemd unit name, or None if no distribution uses that name."""
+    for distribution in DISTRIBUTIONS:
+        if distribution.unit.removesuffix(".service") == unit.removesuffix(".service"):
+            return Server(distribution)
+    return None
 
 
 def with_settings(server: Server, settings: Iterable[Mapping[str, object]]) -> Server:
-    """Return the server with what its files say (config.yaml first, then config.yaml.d in order); its flags count before them."""
-    said: dict[str, object] = {}
-    for each in settings:
-        said |= {str(name).removesuffix("+"): value for name, value in each.items()}
-    return _configured(replace(server, joins=server.joins or ""), said | _pairs(server.flags))
+    """Return a copy of the server with its configuration files applied.
+
+    `settings` contains config.yaml, followed by the files in config.yaml.d. Later files override earlier files, and
+    command-line flags override all files.
+    """
+    options: dict[str, object] = {}
+    for file_settings in settings:
+        options |= {str(name).removesuffix("+"): value for name, value in file_settings.items()}
+    return _configured(replace(server, joins=server.joins or ""), options | _pairs(server.flags))
 
 
-def _configured(server: Server, said: Mapping[str, object]) -> Server:
-    joins = said.get("server") or said.get("s")
+def _configured(server: Server, options: Mapping[str, object]) -> Server:
+    join_url = options.get("server") or options.get("s")
     return replace(
         server,
-        root=str(said.get("data-dir") or said.get("d") or server.root).rstrip("/"),
-        joins=str(joins) if joins else server.joins,
+        root=str(options.get("data-dir") or options.get("d") or server.root).rstrip("/"),
+        joins=str(join_url) if join_url else server.joins,
     )
 
 
 def _pairs(flags: Sequence[str]) -> dict[str, object]:
-    """Return flags by name. A switch has the value `true`."""
-    found: dict[str, object] = {}
+    """Parse flags into a mapping from name to value. A flag without a value maps to `true`."""
+    options: dict[str, object] = {}
     for flag, following in zip(flags, [*flags[1:], "-"], strict=False):
         if flag.startswith("-"):
             name, equals, value = flag.lstrip("-").partition("=")
-            found[name] = value if equals else "true" if following.startswith("-") else following
-    return found
+            if not equals:
+                value = "true" if following.startswith("-") else following
+            options[name] = value
+    return options
 
 
 def _for_a_reset(flags: Sequence[str]) -> Iterator[str]:
-    """Yield the flags of a unit without those that a reset refuses or that hold a secret, and their values."""
+    """Yield the arguments for a cluster reset, omitting flags that a reset rejects or that contain secrets."""
     is_dropped = False
     for flag in flags:
         if flag.startswith("-"):

@@ -1,6 +1,6 @@
-"""etcd on one node: how it is started there, and what its data directory holds.
+"""The startup configuration and data directory of etcd on one node.
 
-Every platform's adapter fills these in; what they mean is for the doctor, recoveries and upgrades to say.
+The platform adapters collect these values. Health rules, recoveries and upgrade checks interpret them.
 """
 
 from __future__ import annotations
@@ -16,34 +16,40 @@ from etcd_dr.errors import NodeFault
 COPY_HELD_OPEN = (
     "for f in /proc/$(pidof -s etcd)/fd/*; do case $(readlink $f) in *snap/db*) cp $f /root/etcd.db;; esac; done"
 )
-"""Saves a database that was deleted under a running etcd. Nothing else may be tried first: etcd opens the file by
-its name to send a snapshot, which up to 3.5.16 fails or hangs, and etcd 3.4 may end from it
-(api/v3rpc/maintenance.go, Snapshot)."""
+"""The command that copies a deleted database that a running etcd still has open.
+
+It must run before any snapshot attempt. etcd opens the file by path to send a snapshot, which fails or hangs up to
+3.5.16 and can crash etcd 3.4 (api/v3rpc/maintenance.go, Snapshot).
+"""
 _BY_RECOVERY = ".etcd-dr-"
 _SWITCHES = ("force-new-cluster",)
-"""Flags that take no word after them, where it matters."""
+"""Boolean flags that must not consume the next argument as their value."""
 
 
 def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
-    """Return flags by name: `--name=v`, `--name v`, `-name v`, and `--name` alone, which is "true"."""
+    """Parse command-line arguments into a mapping from flag name to value.
+
+    Accepts `--name=value`, `--name value` and `-name value`. A flag without a value maps to "true".
+    """
     flags: dict[str, str] = {}
-    waiting: str | None = None
+    pending_flag: str | None = None
     for argument in arguments:
         if argument.startswith("-") and argument.strip("-"):
             name, equals, value = argument.lstrip("-").partition("=")
             flags[name] = value if equals else "true"
-            waiting = None if equals or name in _SWITCHES else name
-        elif waiting is not None:
-            flags[waiting] = argument
-            waiting = None
+            pending_flag = None if equals or name in _SWITCHES else name
+        elif pending_flag is not None:
+            flags[pending_flag] = argument
+            pending_flag = None
     return flags
 
 
 @dataclass(frozen=True, slots=True)
 class WrittenSettings:
-    """etcd's settings by the place that each is made in: what a newer release does with one that it does not know depends on that.
+    """etcd's settings, grouped by source.
 
-    Beside a --config-file, variables do nothing and are left out.
+    The source determines how a newer release handles an unknown setting. If --config-file is used, etcd ignores
+    environment variables and `variables` is empty.
     """
 
     flags: Mapping[str, str] = field(default_factory=dict)
@@ -53,38 +59,38 @@ class WrittenSettings:
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """How this node starts etcd, read from its manifest, its unit or its command line.
+    """A node's etcd startup configuration, read from its manifest, systemd unit or command line.
 
-    `peer_urls` are --initial-advertise-peer-urls, `client_urls` --advertise-client-urls, `peer_listeners`
-    --listen-peer-urls. `wal_dir` is None where the WAL lies in the data directory. `problem` says why etcd cannot be
-    started differently (as a learner that joins) on this node, for instance because a script hides its flags; empty: it
-    can. `config_file` is the --config-file that all settings are in, by the node's own path. `server`: a distribution's
-    server runs it, such as k3s, which no recovery drives.
-
-    `forces_new_cluster` is where --force-new-cluster is set (`FILE, line N`), empty where it is not: an etcd that is
-    started with it throws every other member out. `liveness_seconds` is how long the kubelet lets it fail its liveness
-    probe, None where nothing ends it for that.
-
-    These have etcd's defaults; `settings` are only what was set, and `written` says where. `ignored` are flags and
-    variables that a --config-file overrules, each with what is in force instead. `hidden`: why it may be started with
-    something else.
+    The name, directory and URL fields include etcd's defaults.
     """
 
     member_name: str
     data_dir: str
     peer_urls: tuple[str, ...]
+    """The URLs in --initial-advertise-peer-urls."""
     client_urls: tuple[str, ...]
+    """The URLs in --advertise-client-urls."""
     wal_dir: str | None = None
+    """The dedicated WAL directory, or None if the WAL is in the data directory."""
     problem: str = ""
+    """The reason why etcd cannot be reconfigured to join as a learner, such as a wrapper script. Empty if it can."""
     forces_new_cluster: str = ""
+    """The location of --force-new-cluster, as `FILE, line N`. Empty if the flag is not set."""
     liveness_seconds: int | None = None
+    """How long the liveness probe can fail before the kubelet restarts etcd, or None if there is no limit."""
     peer_listeners: tuple[str, ...] = ()
+    """The URLs in --listen-peer-urls."""
     config_file: str = ""
+    """The path of the --config-file on the node."""
     server: Server | None = None
+    """The k3s, RKE2 or k0s server that manages etcd, if any. These servers must be recovered manually."""
     settings: Mapping[str, str] = field(default_factory=dict)
+    """The explicitly configured settings, without defaults."""
     written: WrittenSettings = field(default_factory=WrittenSettings)
     ignored: tuple[str, ...] = ()
+    """The flags and variables that --config-file overrides, each with the effective value."""
     hidden: str = ""
+    """The reason why etcd's actual settings may differ from this configuration, if any."""
     force_flag_file: str = ""
     """The file that sets --force-new-cluster. Empty if the flag is not set or the file is unknown."""
 
@@ -93,17 +99,17 @@ class Launch:
 
     @property
     def initial_members(self) -> Mapping[str, tuple[str, ...]]:
-        """The members of --initial-cluster: name to peer URLs."""
-        found: dict[str, tuple[str, ...]] = {}
+        """The peer URLs in --initial-cluster, keyed by member name."""
+        members: dict[str, tuple[str, ...]] = {}
         for part in self.settings.get("initial-cluster", "").split(","):
             name, equals, url = part.strip().partition("=")
             if equals:
-                found[name] = (*found.get(name, ()), url)
-        return found
+                members[name] = (*members.get(name, ()), url)
+        return members
 
 
 def refuse_forced(launch: Launch | None, *, node: str) -> None:
-    """Raise NodeFault where etcd would be started with --force-new-cluster: the others would be told to end."""
+    """Raise NodeFault if etcd would start with --force-new-cluster, which removes all other members."""
     if launch is not None and launch.forces_new_cluster:
         raise NodeFault(
             f"etcd would start with --force-new-cluster (set in {launch.forces_new_cluster}), which removes all "
@@ -116,9 +122,10 @@ def refuse_forced(launch: Launch | None, *, node: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ConfigFault:
-    """Why etcd's --config-file tells nothing. `problem` ends a sentence that begins with `path`: `does not exist`.
+    """An error in reading etcd's --config-file.
 
-    `line` is the one that is no YAML, None where that is not the fault.
+    `problem` is a phrase that follows the path in a message, such as `does not exist`. `line` is the line number of a
+    YAML syntax error, or None for other errors.
     """
 
     path: str
@@ -129,16 +136,9 @@ class ConfigFault:
 
 @dataclass(frozen=True, slots=True)
 class DataState:
-    """A data directory. `cluster_id` and `member_id` are of the metadata record of its first WAL file.
+    """The observed state of an etcd data directory.
 
-    `damage` says what is wrong with it (no WAL, no database, a page that cannot be read), empty where nothing was
-    seen to be wrong; that is not a proof. `set_aside` are data directories that recoveries or people moved aside.
-    `written_at` is when its newest WAL file or its database was last changed, by the node's clock: until then the
-    member took part. `is_held_open`: the database or the WAL was deleted, and a running etcd still has it open; then
-    `held_bytes` is the size of that database, and `peek` is of it. `ends_soon`: its directory is gone as well, and
-    etcd ends within 30 s of that. `is_unused`: etcd made its files and ended before anything of a cluster came into
-    them, as in a first start that was cut off, or one that finds nobody to join. `begun_at` is when its directory
-    `member` was made, by the node's clock; None: not known.
+    `cluster_id` and `member_id` come from the metadata record of the first WAL file. Times use the node's clock.
     """
 
     directory: str
@@ -149,46 +149,60 @@ class DataState:
     member_id: int | None = None
     peek: DatabasePeek | None = None
     damage: str = ""
+    """A description of the detected damage. An empty string does not guarantee that the data is intact."""
     set_aside: tuple[str, ...] = ()
+    """The paths of old data directories that a recovery or a user moved aside."""
     written_at: datetime | None = None
+    """The last modification time of the newest WAL file or the database. The member was active until then."""
     is_held_open: bool = False
+    """Whether a running etcd still has a deleted database or WAL open. If so, `peek` describes the open database."""
     held_bytes: int | None = None
+    """The size of the deleted database that etcd still has open."""
     ends_soon: bool = False
+    """Whether the directory itself was deleted, which makes etcd exit within 30 seconds."""
     is_unused: bool = False
+    """Whether etcd exited before it stored any cluster data, as after an interrupted first start or a failed join."""
     begun_at: datetime | None = None
+    """The creation time of the `member` directory, or None if unknown."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing of a member: no directory, or one with neither WAL nor database.
+        """Whether the directory is missing or contains neither a WAL nor a database.
 
-        A directory that cannot be read is damaged, and may have everything.
+        An unreadable directory counts as damaged rather than empty, because it may contain data.
         """
         return not self.exists or (not self.has_wal and self.database_bytes is None and not self.damage)
 
     @property
     def is_whole(self) -> bool:
-        """Whether both parts of a member are there; a running etcd that lacks one lost it after it started."""
+        """Whether both the WAL and the database exist.
+
+        If either is missing while etcd is running, it was deleted after startup.
+        """
         return self.has_wal and self.database_bytes is not None
 
     @property
     def kept_by_recoveries(self) -> tuple[str, ...]:
-        """What recoveries moved aside."""
+        """The data directories that recoveries moved aside."""
         return tuple(path for path in self.set_aside if _BY_RECOVERY in path)
 
     @property
     def moved_by_people(self) -> tuple[str, ...]:
-        """What lies beside it and looks like etcd's directory `member`, without what recoveries moved aside."""
+        """The neighboring directories that look like etcd's `member` directory and were not moved by a recovery."""
         return tuple(path for path in self.set_aside if _BY_RECOVERY not in path)
 
     @property
     def lives_in_process(self) -> bool:
-        """Whether its database is gone with the process that still has it open."""
+        """Whether the database was deleted and will be lost when the etcd process that has it open exits."""
         return self.is_held_open and self.database_bytes is None
 
 
 @dataclass(frozen=True, slots=True)
 class MissingDisk:
-    """The disk of a data directory is in /etc/fstab and not mounted: what lies there now is below its mount point."""
+    """A data disk that is listed in /etc/fstab but is not mounted.
+
+    Any files in the data directory belong to the underlying file system, not to the data disk.
+    """
 
     mount_point: str
     directory: str

@@ -1,11 +1,11 @@
-"""What a node signs and trusts with, read from its files without their secrets.
+"""Fingerprints of a node's service account keys and CA certificates.
 
-- Keys are compared by their public parts, so nobody needs a private one. A key is the same whatever form it has: PKCS#1,
-  PKCS#8, SEC 1, a public key, or a certificate around it. A file may hold several, and kube-apiserver passes over what
-  is none (client-go, util/keyutil, ParsePublicKeysPEM).
-- A fingerprint is SHA-256 over the public key in DER (SubjectPublicKeyInfo), in hex, as `openssl pkey -pubout -outform
-  DER | sha256sum` has it. There is none of anything secret.
-- What cannot be read is left out.
+A key's fingerprint is the hexadecimal SHA-256 of its DER-encoded public key (SubjectPublicKeyInfo), as printed by
+`openssl pkey -pubout -outform DER | sha256sum`. It reveals no secret, and it is the same for PKCS#1, PKCS#8, SEC 1, a
+public key and a certificate.
+
+A file can contain several keys. Unreadable PEM blocks are skipped, as in kube-apiserver (client-go, util/keyutil,
+ParsePublicKeysPEM).
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ FLAGS = (
     "api-audiences",
     "service-cluster-ip-range",
 )
-"""Those of kube-apiserver that matter to what a database has."""
+"""The kube-apiserver flags that must be compatible with the data in etcd."""
 
 _FLAG = re.compile(rf"""(?:^|[\s,\['"])--({"|".join(FLAGS)})[= ]['"]?([^\s'"]+)""")
 _TOKEN_KEY = re.compile(r"/(sa|service|service\.current|service[-_]?accounts?([-_]key)?)\.(key|pub|pem|crt)$")
-"""kubeadm has sa.key and sa.pub, k3s service.key, others service-account.pem."""
+"""Common service account key filenames: sa.key and sa.pub (kubeadm), service.key (k3s) and service-account.pem."""
 _MOST_AUTHORITIES = 16
-"""A directory with more has the list of the whole world's, which comes with the system."""
+"""A directory with more CAs than this is assumed to be the system trust store and is ignored."""
 _BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]{3,40})-----.*?-----END \1-----", re.DOTALL)
 
 
@@ -57,7 +57,10 @@ class KeyFile(StoredRecord):
 
 
 class NodeFiles(StoredRecord):
-    """What one node signs and trusts with. `node` is the origin of the files, as companions have it."""
+    """The key fingerprints and API server flags of one node.
+
+    `node` is the origin that is recorded for the node's companion files.
+    """
 
     node: str
     token_keys: tuple[KeyFile, ...] = ()
@@ -68,27 +71,30 @@ class NodeFiles(StoredRecord):
 
     @property
     def accepted(self) -> frozenset[str]:
-        """The keys whose tokens its API server takes; empty: not known."""
+        """The fingerprints of the keys that the API server uses to verify tokens. Empty if unknown."""
         public = [file for file in self.token_keys if not file.is_private]
         return self._keys_by(ACCEPTS, public or self.token_keys)
 
     @property
     def signing(self) -> frozenset[str]:
-        """The key with which new tokens are signed; empty: not known."""
+        """The fingerprints of the keys that sign new tokens. Empty if unknown."""
         return self._keys_by(SIGNS, [file for file in self.token_keys if file.is_private])
 
-    def _keys_by(self, flag: str, usual: Iterable[KeyFile]) -> frozenset[str]:
-        named = self.flags.get(flag, ())
-        files = [file for file in self.token_keys if file.path in named]
-        return frozenset(key for file in files or usual for key in file.keys)
+    def _keys_by(self, flag: str, default_files: Iterable[KeyFile]) -> frozenset[str]:
+        key_paths = self.flags.get(flag, ())
+        files = [file for file in self.token_keys if file.path in key_paths]
+        return frozenset(key for file in files or default_files for key in file.keys)
 
 
 def describe_files(node: str, files: Mapping[str, bytes], *, token_paths: Iterable[str] = ()) -> NodeFiles:
-    """Return the public parts of a node's files, by their absolute paths. `token_paths` are known to sign or accept tokens."""
+    """Extract key fingerprints and API server flags from a node's files, which are keyed by absolute path.
+
+    Service account keys are recognized by `token_paths`, by the API server's flags or by common filenames.
+    """
     flags: dict[str, tuple[str, ...]] = {}
     for body in files.values():
         flags |= read_flags(body)
-    named = {*token_paths, *flags.get(ACCEPTS, ()), *flags.get(SIGNS, ())}
+    key_paths = {*token_paths, *flags.get(ACCEPTS, ()), *flags.get(SIGNS, ())}
     tokens = []
     authorities = []
     for path, body in sorted(files.items()):
@@ -96,29 +102,32 @@ def describe_files(node: str, files: Mapping[str, bytes], *, token_paths: Iterab
         if not parts:
             continue
         keys = tuple(dict.fromkeys(part.key for part in parts))
-        if path in named or _TOKEN_KEY.search(path):
+        if path in key_paths or _TOKEN_KEY.search(path):
             tokens.append(KeyFile(path=path, keys=keys, is_private=any(part.is_private for part in parts)))
         elif all(part.is_authority for part in parts):
             authorities.append(KeyFile(path=path, keys=keys, certificates=tuple(part.certificate for part in parts)))
-    count = Counter(directory for file in authorities for directory in [file.path.rpartition("/")[0]] * len(file.keys))
-    own = tuple(file for file in authorities if count[file.path.rpartition("/")[0]] <= _MOST_AUTHORITIES)
-    return NodeFiles(node=node, token_keys=tuple(tokens), authorities=own, flags=flags)
+
+    ca_counts: Counter[str] = Counter()
+    for file in authorities:
+        ca_counts[file.path.rpartition("/")[0]] += len(file.keys)
+    cluster_cas = tuple(file for file in authorities if ca_counts[file.path.rpartition("/")[0]] <= _MOST_AUTHORITIES)
+    return NodeFiles(node=node, token_keys=tuple(tokens), authorities=cluster_cas, flags=flags)
 
 
 def read_flags(body: bytes) -> dict[str, tuple[str, ...]]:
-    """Return the flags that matter, where a file starts a kube-apiserver: a static pod's manifest, or a unit."""
+    """Return the relevant kube-apiserver flags in a static pod manifest or systemd unit."""
     if b"kube-apiserver" not in body:
         return {}
-    found: dict[str, tuple[str, ...]] = {}
+    flags: dict[str, tuple[str, ...]] = {}
     lines = body.decode(errors="replace").splitlines()
     for flag, value in _FLAG.findall("\n".join(line for line in lines if not line.lstrip().startswith("#"))):
-        found[flag] = (*found.get(flag, ()), value.rstrip(",]"))
-    return found
+        flags[flag] = (*flags.get(flag, ()), value.rstrip(",]"))
+    return flags
 
 
 @dataclass(frozen=True, slots=True)
 class PublicPart:
-    """One block of a file. `certificate` is the fingerprint of the certificate that it is, empty for a mere key."""
+    """The fingerprints of one PEM block. `certificate` is empty if the block contains only a key."""
 
     key: str
     is_private: bool = False
@@ -127,12 +136,13 @@ class PublicPart:
 
 
 def read_public_parts(body: bytes) -> tuple[PublicPart, ...]:
-    """Return what a file has, in its order; nothing where it is no PEM."""
+    """Return the fingerprints of each key and certificate in a PEM file, or an empty tuple for other formats."""
     return tuple(_parts(body)) if b"-----BEGIN " in body else ()
 
 
 def _parts(body: bytes) -> Iterator[PublicPart]:
-    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - many commands never read a key
+    # cryptography is slow to import, and most commands do not read keys.
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
     from cryptography.hazmat.primitives.serialization import (  # noqa: PLC0415
         Encoding,
         PublicFormat,
@@ -149,20 +159,21 @@ def _parts(body: bytes) -> Iterator[PublicPart]:
         is_authority = False
         try:
             if kind == b"CERTIFICATE":
-                read = load_pem_x509_certificate(text)
-                certificate = hashlib.sha256(read.public_bytes(Encoding.DER)).hexdigest()
-                key, is_authority = read.public_key(), _may_sign(read)
+                parsed = load_pem_x509_certificate(text)
+                certificate = hashlib.sha256(parsed.public_bytes(Encoding.DER)).hexdigest()
+                key = parsed.public_key()
+                is_authority = _may_sign(parsed)
             elif kind.endswith(b"PRIVATE KEY"):
                 key = load_pem_private_key(text, password=None).public_key()
             elif kind.endswith(b"PUBLIC KEY"):
                 key = load_pem_public_key(text)
             else:
-                continue  # such as EC PARAMETERS, before a key
-            plain = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+                continue  # For example, an EC PARAMETERS block that precedes a key.
+            der = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
         except (ValueError, TypeError, UnsupportedAlgorithm):
             continue
         yield PublicPart(
-            key=hashlib.sha256(plain).hexdigest(),
+            key=hashlib.sha256(der).hexdigest(),
             is_private=kind.endswith(b"PRIVATE KEY"),
             certificate=certificate,
             is_authority=is_authority,
@@ -170,7 +181,7 @@ def _parts(body: bytes) -> Iterator[PublicPart]:
 
 
 def _may_sign(certificate: Certificate) -> bool:
-    from cryptography.x509 import BasicConstraints, ExtensionNotFound  # noqa: PLC0415
+    from cryptography.x509 import BasicConstraints, ExtensionNotFound  # noqa: PLC0415 - cryptography is slow to import
 
     try:
         return certificate.extensions.get_extension_for_class(BasicConstraints).value.ca

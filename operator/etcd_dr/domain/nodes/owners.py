@@ -1,9 +1,8 @@
-"""What else writes a StatefulSet or the data of its pods, and would undo or destroy a recovery: owners and start scripts.
+"""Controllers and scripts that modify a StatefulSet or its data and could interfere with a recovery.
 
-- No recovery begins, and no set is held, while one of them is not paused. etcd-dr pauses none itself.
-- Where it cannot be seen whether one is paused, a person says so with an annotation on the set. That never overrules
-  what is seen.
-- Who they are, and how each is known, is the table in adapters/kubernetes/owners.py.
+The user must pause all of them before etcd-dr starts a recovery or blocks pod scheduling. If a controller's state
+cannot be determined, the user can confirm that it is paused by annotating the StatefulSet. The annotation never
+overrides an observed state. adapters/kubernetes/owners.py detects the controllers.
 """
 
 from __future__ import annotations
@@ -25,10 +24,11 @@ class OwnerState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """One of them. `name` is that of its row, `title` names its own object, and `harm` is a clause that follows the title.
+    """A controller or script that must be paused during a recovery.
 
-    `pause` and `wake` are commands, in their order; `wake` is empty where nothing has to be taken back. `why_unknown`
-    says why its state was not seen, and `say` is then the command by which a person states that it is paused.
+    `name` identifies the type of controller, and `title` describes the specific object. `harm` completes a sentence
+    that starts with the title. The pause and resume commands must run in order. If the state is unknown,
+    `unknown_reason` explains why, and `confirm_command` lets the user confirm that the controller is paused.
     """
 
     name: str
@@ -63,12 +63,12 @@ class Owner:
 
 
 def to_pause(owners: Iterable[Owner]) -> tuple[str, ...]:
-    """Return the advice for each one that stands in the way of a recovery."""
+    """Return a hint for pausing each controller that is not paused yet."""
     return tuple(owner.advice for owner in owners if not owner.is_paused)
 
 
 def to_wake(owners: Iterable[Owner]) -> tuple[str, ...]:
-    """Return what is left to do once a recovery is over, as hints; the last one that was paused comes first."""
+    """Return hints for resuming the controllers after a recovery, in the reverse of the order for pausing them."""
     hints = [
         hint(f"After all members are healthy, resume {owner.title}:", *map(ShellCommand, owner.wake))
         for owner in owners
@@ -78,7 +78,7 @@ def to_wake(owners: Iterable[Owner]) -> tuple[str, ...]:
 
 
 def refuse_unpaused(owners: Iterable[Owner], *, statefulset: str) -> None:
-    """Raise OwnerActive unless all are paused."""
+    """Raise OwnerActive if any of the controllers is not paused."""
     if active := [owner for owner in owners if not owner.is_paused]:
         raise OwnerActive(
             "these controllers or scripts may still be active and could interfere with the recovery: "

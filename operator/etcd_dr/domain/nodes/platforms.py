@@ -1,13 +1,13 @@
-"""What advice, plans and estimates need to know of how a cluster's nodes run etcd. One class for each platform.
+"""Platform-specific capabilities, commands and hints, with one class for each way of running etcd.
 
-- Ask for what a platform does or says, never for its name: then a new platform changes nothing where it is asked.
-- `Platform` is what holds where nothing is known; a platform's class says only what differs from it.
-- Commands are quoted so that they can be pasted. Each attribute documents whether it is a command or a hint.
-  Independent commands are on separate lines: fill them into a hint with `ShellCommand` or `fill_hint`.
-- What restarts something may hang with it. On a node timeout(1) ends that; talosctl has no such limit, and the
-  machine that it is typed on may have no timeout(1), as macOS has none: there the advice says how long to wait
-  (`RESTART_KUBELET`).
-- How nodes are driven is not here: that is adapters/platforms.
+Callers check a platform's attributes instead of its name, so that adding a platform does not affect them. The code that
+operates on nodes is in adapters/platforms.
+
+Commands are quoted for pasting into a shell, with independent commands on separate lines. Use `ShellCommand` or
+`fill_hint` to include them in a hint.
+
+Restart commands can hang, so commands that run on a node use timeout(1). talosctl has no such limit, and the user's
+machine may lack timeout(1), as macOS does. `RESTART_KUBELET` therefore states how long to wait.
 """
 
 from __future__ import annotations
@@ -17,18 +17,21 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, ClassVar, Literal
 from urllib.parse import urlsplit
 
+from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.nodes.bundled_etcd import that_bring
 from etcd_dr.domain.nodes.distributions import K3S, RKE2, Server
 from etcd_dr.domain.text import host_and_port
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
+    # `snapshot list` imports this module and must not load the database models.
     from etcd_dr.domain.members.observation import CertificateRole
 
 DrivenPlatform = Literal["static-pod", "systemd", "local", "pods"]
-"""The platforms whose nodes a configuration can describe (`control_plane.platform`)."""
+"""The valid values of `control_plane.platform`."""
 
 ETCD_UNITS = ("etcd.service", "etcd-member.service")
-"""The unit names that are detected without a configuration. The second one is Flatcar's."""
+"""The systemd units that are detected automatically. Flatcar uses etcd-member.service."""
 
 _RENEW: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",
@@ -55,76 +58,87 @@ RESTART_KUBELET = hint(
     "This command can hang if the kubelet keeps crashing. If the command has not finished after two minutes, press "
     "Ctrl-C. You must then run the command again, because an interrupted restart can leave the kubelet stopped.",
 )
-"""The end of a hint: a command, and what to do if it hangs. Talos starts the kubelet only while somebody waits for the answer
-(machined/pkg/system/system.go, APIRestart)."""
+"""A hint fragment with the command that restarts the kubelet on Talos, and what to do if it hangs.
+
+Talos completes the restart only while the client stays connected (machined/pkg/system/system.go, APIRestart).
+"""
 
 
 class Platform:
-    """Nodes of which the configuration says nothing: etcd runs there, in a static pod or as a unit."""
+    """The base class for platforms. Its defaults assume that etcd runs as either a static pod or a systemd unit."""
 
     has_kubelet: ClassVar[bool] = False
-    """The kubelet runs etcd and kube-apiserver from manifests, as kubeadm sets it up."""
+    """Whether the kubelet runs etcd and kube-apiserver as static pods, as on kubeadm."""
     has_machine_api: ClassVar[bool] = False
-    """Nodes are driven over Talos' API, not over a shell. It does not tell etcd's cluster id."""
+    """Whether nodes are managed through the Talos API instead of a shell. That API omits the etcd cluster ID."""
     distribution: ClassVar[str] = ""
-    """Whose releases bring etcd, as `domain/nodes/releases.py` names them; empty: nodes run what was put there."""
+    """The distribution that includes etcd, as a key of `RELEASES_BY_DISTRIBUTION`. Empty for standalone etcd."""
     takes_any_etcd: ClassVar[bool] = True
-    """Whether another etcd can run than the one that the distribution's release brings."""
+    """Whether the etcd version can be chosen independently of the distribution's release."""
     compacts: ClassVar[bool] = True
-    """Whether its commands can compact etcd's history."""
+    """Whether the platform has a command for compacting etcd's history."""
     is_examined: ClassVar[bool] = True
-    """Whether `etcd-dr doctor` looks at its nodes."""
+    """Whether `etcd-dr doctor` inspects the nodes on this platform."""
     takes_built_files: ClassVar[bool] = False
-    """etcd goes on with the very files that were built for it, because its node is this machine."""
+    """Whether etcd runs on the local machine and can use the restored files without a transfer."""
     makes_members_anew: ClassVar[bool] = False
-    """It starts etcd by itself on a new, empty disk where one is lost, unless it is held."""
+    """Whether the platform automatically restarts a member on an empty disk after the old disk is lost.
+
+    Blocking pod scheduling prevents this.
+    """
     look_seconds: ClassVar[float] = 30.0
-    """How long one look of a recovery at one node may take, its login included."""
+    """The timeout for inspecting one node during a recovery, including the login."""
     reload: ClassVar[str] = ""
-    """The command after which a node uses changed settings of etcd; empty where none is needed."""
+    """The command that reloads changed etcd settings. Empty if no reload is needed."""
     timings: ClassVar[Mapping[str, float]] = {}
-    """What differs from the usual times and rates of a recovery (`recovery.estimates.Rates`)."""
+    """Overrides for the default durations and transfer rates in recovery time estimates."""
     settings: ClassVar[str] = (
         "the etcd manifest (/etc/kubernetes/manifests/etcd.yaml) or systemd unit (`systemctl cat etcd`)"
     )
-    """A noun phrase for the place where etcd's flags are set."""
+    """A description of where etcd's flags are configured, for use in messages."""
     start_and_log: ClassVar[str] = "systemctl cat etcd\njournalctl -u etcd -n 50"
-    """Commands for a node: how etcd is started there, and what its log says."""
+    """The commands that show etcd's startup configuration and log. Templates in `FAULTS` use this name."""
     process_and_log: ClassVar[str] = (
         "journalctl -u etcd --since -15min\ncrictl ps -a --name etcd\ncrictl logs $(crictl ps -aq --name etcd | "
         "head -1)"
     )
-    """Commands for NODE: whether etcd runs there, and what it says."""
+    """The commands that show etcd's process status and log. They can contain the placeholder NODE."""
     renew_all: ClassVar[str] = hint(
         "Use the same CA, the same names (CN and SANs) and the same file paths. To check a certificate, run:",
         ShellCommand("openssl x509 -noout -subject -enddate -in CERT_FILE"),
     )
-    """A hint that follows "Renew the certificates." if a member is down."""
+    """A hint for renewing all certificates of a stopped member. Templates in `FAULTS` use this name."""
     start_etcd: ClassVar[str] = "systemctl start --no-block etcd || systemctl restart --no-block kubelet"
-    """The command that starts a member which is down with its data. A node of kubeadm has no such unit, and a kubelet instead."""
+    """The command that starts a stopped member. kubeadm has no etcd unit, so the fallback restarts the kubelet."""
     stop_etcd: ClassVar[str] = "systemctl stop etcd || mv /etc/kubernetes/manifests/etcd.yaml /root/"
     """The command that stops etcd and keeps it stopped."""
     restart_etcd: ClassVar[str] = (
         "systemctl restart --no-block etcd || timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
     )
-    """The command for an etcd that runs and hangs."""
+    """The command that restarts an unresponsive etcd."""
     restart_api_server: ClassVar[str] = "timeout 60 systemctl restart kube-apiserver"
-    """The command after which the node's kube-apiserver uses its new certificates."""
+    """The command that restarts kube-apiserver so that it loads renewed certificates."""
 
-    def etcdctl(self, endpoint: str, *words: str) -> str:
-        """Return etcd's command for one endpoint."""
-        return shlex.join(["etcdctl", f"--endpoints={endpoint}", *words])
+    def etcdctl(self, endpoint: str, *arguments: str) -> str:
+        """Return an etcdctl command, or the platform's equivalent, for one endpoint."""
+        return shlex.join(["etcdctl", f"--endpoints={endpoint}", *arguments])
 
     def defragment(self, endpoint: str) -> str:
-        """Return the command for one member. etcdctl's own limit of 5 s is too short for it: the next one would begin early."""
+        """Return the command that defragments one member.
+
+        With the default timeout of 5 seconds, etcdctl would exit early and the next defragmentation would overlap.
+        """
         return self.etcdctl(endpoint, "defrag", "--command-timeout=10m")
 
     def compact(self, endpoint: str, revision: int) -> str:
-        """Return the command that ends once the old revisions are gone, where the platform `compacts`."""
+        """Return a command that compacts the history and waits for completion. Requires `supports_compaction`."""
         return self.etcdctl(endpoint, "compaction", "--physical", "--command-timeout=10m", str(revision))
 
     def make_room_by_hand(self) -> str:
-        """Return the commands that end the alarm NOSPACE, for the shell of a node. They find out the revision themselves."""
+        """Return the commands that compact, defragment and disarm the NOSPACE alarm.
+
+        The commands run on a node and look up the current revision themselves.
+        """
         revision = f"$({self.on_any_member('endpoint status -w fields')} | sed -n s/.Revision..:.//p | tail -n 1)"
         steps = (
             f"compaction --physical --command-timeout=10m {revision}",
@@ -134,15 +148,15 @@ class Platform:
         return "\n".join(map(self.on_any_member, steps))
 
     def on_any_member(self, words: str) -> str:
-        """Return etcd's command, for whichever member is at hand."""
+        """Return an etcdctl command that does not target a specific member."""
         return f"etcdctl {words}"
 
     def downgrade(self, words: str) -> str:
-        """Return the command on a downgrade, for members of 3.6 and newer."""
+        """Return a `downgrade` command for etcd 3.6 or later."""
         return self.on_any_member(f"downgrade {words}")
 
     def cancel_downgrade_of_old(self) -> str:
-        """Return the command that ends a downgrade on members of 3.5, whose own etcdctl does not know it."""
+        """Return the command that cancels a downgrade on etcd 3.5, whose bundled etcdctl lacks this subcommand."""
         return "etcdctl downgrade cancel"
 
     def remove_member(self, member_id: str) -> str:
@@ -170,50 +184,46 @@ class Platform:
         )
 
     def releases_with(self, release: str) -> str:
-        """Return ` (k3s 1.33.8 to 1.33.10)`, the distribution's releases that have `3.5.26`, or `3.5.26 or a newer
-        3.5`; empty where nodes take any etcd."""
+        """Return a note that lists the distribution releases with an etcd version, such as ` (k3s 1.33.8 to 1.33.10)`.
+
+        Only the first word of `release` is parsed. Returns an empty string if the platform can run any etcd version.
+        """
         if self.takes_any_etcd:
             return ""
-        from etcd_dr.domain.cluster import EtcdVersion  # noqa: PLC0415 - only for advice on upgrades
-        from etcd_dr.domain.nodes.bundled_etcd import that_bring  # noqa: PLC0415 - which knows the platforms
-
         etcd = EtcdVersion.parse(release.partition(" ")[0])
-        found = that_bring(etcd, self.distribution) if etcd is not None else ""
-        return f" ({self.distribution} {found})" if found else " (see `etcd-dr docs etcd-releases`)"
+        releases = that_bring(etcd, self.distribution) if etcd is not None else ""
+        return f" ({self.distribution} {releases})" if releases else " (see `etcd-dr docs etcd-releases`)"
 
     def run_release(self, release: str, *, program: str = "") -> str:
         """Return a hint for running another etcd version on a node. `program` is its binary or image, if known."""
-        named = f" ({program})" if program else ""
+        program_note = f" ({program})" if program else ""
         return hint(
-            f"Replace the etcd binary with etcd {release}{named}, and use only settings that this version supports. "
-            "Then restart etcd:",
+            f"Replace the etcd binary with etcd {release}{program_note}, and use only settings that this version "
+            "supports. Then restart etcd:",
             ShellCommand("systemctl restart etcd"),
         )
 
     def renew_raft_snapshots(self) -> str:
-        """Return a hint for making each member write a raft snapshot with its current version."""
+        """Return a hint for forcing each member to write a new Raft snapshot."""
         return (
             "To force a raft snapshot, restart etcd with --snapshot-count=1 and write a few keys. Then restart etcd "
             "without that flag. Do this on one member at a time."
         )
 
     def choose_release(self, release: str) -> str:
-        """Return a hint for making an upgrade of the distribution install this etcd version. It may be empty."""
+        """Return a hint for selecting the etcd version that a distribution upgrade installs, or an empty string."""
+        if self.takes_any_etcd:
+            return ""
         return (
-            ""
-            if self.takes_any_etcd
-            else (
-                f"Upgrade to a release of {self.distribution} that includes this etcd "
-                f"version{self.releases_with(release)}."
-            )
+            f"Upgrade to a release of {self.distribution} that includes this etcd version{self.releases_with(release)}."
         )
 
     def see_the_process(self, endpoint: str | None = None) -> str:
-        """Return `process_and_log`; where an endpoint is named, for that node."""
+        """Return the commands that show etcd's process status and log, for the node at `endpoint` if specified."""
         return self.process_and_log.replace("NODE", _host(endpoint) if endpoint else "NODE")
 
     def show_file(self, path: str) -> str:
-        """Return a command that shows the certificate in a file of ours."""
+        """Return a command that shows the certificate in a local file."""
         return f"openssl x509 -noout -subject -issuer -dates -in {path}"
 
     def renew(self, role: CertificateRole) -> str:
@@ -222,7 +232,7 @@ class Platform:
 
 
 class Local(Platform):
-    """Processes of this machine, for trying things out."""
+    """etcd runs as processes on the local machine, for demos and tests."""
 
     takes_built_files = True
     timings: ClassVar[Mapping[str, float]] = {
@@ -241,7 +251,7 @@ class Local(Platform):
 
 
 class Systemd(Platform):
-    """A unit on each node. TLS flags of etcdctl are left to ETCDCTL_*."""
+    """etcd runs as a systemd unit. etcdctl commands rely on ETCDCTL_* variables for their TLS settings."""
 
     reload = "systemctl daemon-reload"
     start_etcd = "systemctl start --no-block etcd"
@@ -256,7 +266,7 @@ class Systemd(Platform):
 
 
 class StaticPod(Platform):
-    """A static pod on each node. etcdctl runs in etcd's container, with kubeadm's certificates."""
+    """etcd runs as a static pod. etcdctl commands run in the etcd container with kubeadm's certificates."""
 
     has_kubelet = True
     distribution = "Kubernetes"
@@ -272,9 +282,8 @@ class StaticPod(Platform):
     start_etcd = "ls /etc/kubernetes/manifests/etcd.yaml && systemctl restart --no-block kubelet"
     stop_etcd = "mv /etc/kubernetes/manifests/etcd.yaml /root/"
     restart_etcd = "timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
-    restart_api_server = (
-        "crictl ps -q --name '^kube-apiserver$' | xargs -r timeout 60 crictl stop"  # the kubelet starts it again
-    )
+    # The kubelet restarts the stopped container.
+    restart_api_server = "crictl ps -q --name '^kube-apiserver$' | xargs -r timeout 60 crictl stop"
     renew_all = hint(
         "Check the expiration dates, then renew the certificates with kubeadm:",
         ShellCommand("kubeadm certs check-expiration"),
@@ -289,8 +298,8 @@ class StaticPod(Platform):
         "--key=/etc/kubernetes/pki/etcd/server.key"
     )
 
-    def etcdctl(self, endpoint: str, *words: str) -> str:
-        return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *words]))
+    def etcdctl(self, endpoint: str, *arguments: str) -> str:
+        return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))
 
     def on_any_member(self, words: str) -> str:
         return f"crictl exec $(crictl ps -q --name '^etcd$') {self._ETCDCTL} {words}"
@@ -339,10 +348,10 @@ class StaticPod(Platform):
 
 
 class Pods(Platform):
-    """The pods of a StatefulSet. etcdctl runs in one of them; its TLS flags are left to ETCDCTL_* of the template."""
+    """etcd runs as a StatefulSet. etcdctl commands run in a pod and rely on its ETCDCTL_* variables for TLS."""
 
     makes_members_anew = True
-    look_seconds = 90.0  # a keeper's image may have to be pulled, and a volume attached
+    look_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
     timings: ClassVar[Mapping[str, float]] = {
         "place_bytes_per_second": 15e6,
         "fence_seconds": 0,
@@ -358,8 +367,8 @@ class Pods(Platform):
     restart_etcd = "kubectl -n NAMESPACE delete pod POD"
     renew_all = "Use the same CA, the same names (CN and SANs) and the same Secret."
 
-    def etcdctl(self, endpoint: str, *words: str) -> str:
-        return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *words]))
+    def etcdctl(self, endpoint: str, *arguments: str) -> str:
+        return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))
 
     def on_any_member(self, words: str) -> str:
         return f"kubectl -n NAMESPACE exec POD -- etcdctl {words}"
@@ -384,7 +393,7 @@ class Pods(Platform):
 
 
 class Talos(Platform):
-    """A service of Talos. What its API lacks is said instead."""
+    """etcd runs as a Talos service. Hints suggest alternatives for operations that the Talos API lacks."""
 
     has_machine_api = True
     distribution = "Talos"
@@ -400,15 +409,15 @@ class Talos(Platform):
         ("member", "list"): "members",
     }
 
-    def etcdctl(self, endpoint: str, *words: str) -> str:
+    def etcdctl(self, endpoint: str, *arguments: str) -> str:
         host = _host(endpoint)
-        known = next((done for asked, done in self._COMMANDS.items() if words[: len(asked)] == asked), None)
-        if known is not None:
-            return talosctl(host, "etcd", known)
-        if words[:2] == ("endpoint", "hashkv"):
-            # Talos' API has no HashKV; the files of two members at one revision say the same.
+        for prefix, subcommand in self._COMMANDS.items():
+            if arguments[: len(prefix)] == prefix:
+                return talosctl(host, "etcd", subcommand)
+        if arguments[:2] == ("endpoint", "hashkv"):
+            # The Talos API has no HashKV call. Comparing snapshots at the same revision is equivalent.
             return f"{talosctl(host, 'etcd', 'snapshot', f'{host}.db')}\netcd-dr snapshot status {host}.db"
-        return super().etcdctl(endpoint, *words)
+        return super().etcdctl(endpoint, *arguments)
 
     def downgrade(self, words: str) -> str:
         return f"talosctl -n NODE etcd downgrade {words}"
@@ -416,7 +425,7 @@ class Talos(Platform):
     def remove_member(self, member_id: str) -> str:
         return f"talosctl -n NODE etcd remove-member {member_id}"
 
-    def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - Talos brings its own
+    def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
         return hint(
             f"Install a Talos release that includes etcd {release}{self.releases_with(release)} on the node:",
             ShellCommand("talosctl -n NODE upgrade --image INSTALLER"),
@@ -441,7 +450,7 @@ class Talos(Platform):
         )
 
     def promote(self, member_id: str) -> str:
-        """Talos offers no such call (machine API, EtcdMember*)."""
+        """Return a hint for rejoining a stuck learner, because the Talos API has no call to promote it."""
         return hint(
             "Talos promotes a new learner automatically, but stops trying after ten minutes. After that timeout, "
             "the learner must rejoin the cluster. First, remove the member:",
@@ -469,12 +478,12 @@ class Talos(Platform):
         return _RENEW[role]
 
     def show_file(self, path: str) -> str:
-        """Our certificate is a part of the talosconfig."""
+        """Return a command that shows the client certificate embedded in a talosconfig."""
         return f"talosctl config info --talosconfig {shlex.quote(path)}"
 
 
 class K3s(Platform):
-    """k3s, whose servers run the etcd that its release has, with settings of their own."""
+    """etcd is embedded in the k3s server, which determines its version and settings."""
 
     distribution = "k3s"
     takes_any_etcd = False
@@ -485,29 +494,28 @@ class K3s(Platform):
     settings = "etcd-arg in /etc/rancher/k3s/config.yaml or the flags of the k3s unit (`systemctl cat k3s`)"
     process_and_log = "systemctl status k3s\njournalctl -u k3s --since -15min"
 
-    def etcdctl(self, endpoint: str, *words: str) -> str:
-        return self.on_any_member(shlex.join(words)).replace(self._SERVER.endpoint, endpoint)
+    def etcdctl(self, endpoint: str, *arguments: str) -> str:
+        return self.on_any_member(shlex.join(arguments)).replace(self._SERVER.endpoint, endpoint)
 
     def on_any_member(self, words: str) -> str:
-        """etcdctl is not part of it, and its certificates lie on each server."""
+        """Return an etcdctl command that uses the server's certificates. etcdctl must be installed separately."""
         return f"etcdctl {self._SERVER.connection_flags()} {words}"
 
     def add_member(self) -> str:
-        own = self._SERVER.distribution
+        distribution = self._SERVER.distribution
         return (
-            f"In {own.settings} on the new server, set `server: https://EXISTING-SERVER:{own.join_port}`. Set "
-            f"`token:` to the contents of {self._SERVER.token_file} from the existing server. Then start the new "
-            "server."
+            f"In {distribution.settings} on the new server, set "
+            f"`server: https://EXISTING-SERVER:{distribution.join_port}`. Set `token:` to the contents of "
+            f"{self._SERVER.token_file} from the existing server. Then start the new server."
         )
 
     def join_anew(self) -> str:
         return self._SERVER.join_anew(subject="the affected server")
 
-    def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - its release brings it
+    def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
         return (
             f"Install a release of {self.distribution} that includes etcd {release}{self.releases_with(release)} on "
-            "the "
-            "server."
+            "the server."
         )
 
     def renew_raft_snapshots(self) -> str:
@@ -519,7 +527,7 @@ class K3s(Platform):
 
 
 class Rke2(K3s):
-    """The same under other names; what ends its unit leaves etcd's container running."""
+    """etcd is managed by RKE2. Unlike on k3s, stopping the unit leaves the etcd container running."""
 
     distribution = "RKE2"
     settings = "etcd-arg in /etc/rancher/rke2/config.yaml"
@@ -530,7 +538,7 @@ class Rke2(K3s):
 
 
 class _NotConfigured(Platform):
-    """The configuration describes no nodes."""
+    """The fallback platform for a cluster with no configured nodes."""
 
     is_examined = False
 
@@ -548,28 +556,31 @@ _PLATFORMS: Mapping[str, Platform] = {
 
 
 def platform_named(name: str) -> Platform:
-    """Return the platform of this name in a configuration, an assessment or a stored plan."""
+    """Return the platform with the given name, or a generic platform if the name is unknown."""
     return _PLATFORMS.get(name) or Platform()
 
 
 def show_certificate(url: str) -> str:
-    """Return a command that shows the dates and the issuer of the certificate behind a URL."""
+    """Return a command that shows the validity dates and issuer of the certificate served at a URL."""
     parts = urlsplit(url)
-    place = shlex.quote(host_and_port(parts.hostname or "", parts.port or 443))
-    return f"openssl s_client -connect {place} </dev/null | openssl x509 -noout -subject -issuer -dates"
+    address = shlex.quote(host_and_port(parts.hostname or "", parts.port or 443))
+    return f"openssl s_client -connect {address} </dev/null | openssl x509 -noout -subject -issuer -dates"
 
 
-def talosctl(node: str, *words: str) -> str:
-    """Return a talosctl command for one node, dialled directly."""
-    return " ".join(["talosctl", "-e", node, "-n", node, *words])
+def talosctl(node: str, *arguments: str) -> str:
+    """Return a talosctl command that connects directly to one node."""
+    return " ".join(["talosctl", "-e", node, "-n", node, *arguments])
 
 
 def wipe_etcd(node: str, labels: Sequence[str] = ("EPHEMERAL",)) -> str:
-    """Return the command that wipes etcd's data on a Talos node; without the labels it would wipe the whole disk."""
+    """Return the command that wipes etcd's data on a Talos node.
+
+    Without partition labels, `talosctl reset` would wipe the entire disk.
+    """
     return talosctl(node, "reset", "--graceful=false", "--reboot", f"--system-labels-to-wipe={','.join(labels)}")
 
 
 def _host(endpoint: str) -> str:
-    """Return the host of a URL, or of the `host:port` that Talos' nodes are known by."""
+    """Return the host of a URL or of a `host:port` address."""
     text = endpoint if "://" in endpoint else f"//{endpoint}"
     return urlsplit(text).hostname or endpoint

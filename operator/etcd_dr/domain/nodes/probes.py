@@ -8,13 +8,13 @@ from typing import Any
 
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 
-# etcd serves these pages without reading its database.
+# etcd serves these endpoints without reading its database.
 _STATIC_PATHS = ("/version", "/metrics")
 _CAUTIOUS_BYTES_PER_SECOND = 25 << 20
 
 
 def cautious_defragmentation_seconds(size_bytes: int) -> int:
-    """Return how long a busy network disk may need to rewrite this many bytes."""
+    """Return a conservative estimate of the defragmentation time, assuming a busy network disk."""
     return math.ceil(size_bytes / _CAUTIOUS_BYTES_PER_SECOND)
 
 
@@ -35,9 +35,10 @@ def liveness_seconds(container: Mapping[str, Any]) -> int | None:
 
 
 def member_liveness_seconds(report: StatefulSetReport, member_name: str) -> int | None:
-    """Return `liveness_seconds` of a member's pod. If no pod has the member's name, return the shortest of all pods.
+    """Return how long a member's database can be blocked before the kubelet restarts its container.
 
-    The running pods are used instead of the template, because a change to the template may not be rolled out yet.
+    If no pod has the member's name, the shortest limit of all pods is used. The limits come from the running pods,
+    because a change to the template may not be rolled out yet.
     """
     if report.statefulset is None:
         return None

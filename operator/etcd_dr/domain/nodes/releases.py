@@ -1,20 +1,10 @@
-"""Which etcd an upgrade would bring, and what is known of single releases.
+"""Resolution of the `--to` option to the etcd version that an upgrade installs.
 
-- kubeadm, Talos, k3s and RKE2 bring an etcd of their own with each release. `--to` takes theirs as well as etcd's,
-  because their versions begin with 1 and etcd's with 3.
-- The tables are Kubernetes' (cmd/kubeadm/app/constants/constants.go, SupportedEtcdVersion), Talos'
-  (pkg/machinery/constants, DefaultEtcdVersion; its newest from release notes) and RKE2's (scripts/version.sh), which
-  has k3s' etcd, read at those tags. Between two of them the earlier one counts; a release that is newer than all gets
-  the last one of its minor, and one of an unknown minor is refused: a guess would be worse than a question.
-- What is wrong with a release is etcd's changelog and issues, tried where it says so in docs/concepts/upgrade-checks.md.
+The option accepts an etcd version (3.x) or a version of Kubernetes, Talos, k3s or RKE2 (1.x). An unlisted patch release
+of a distribution uses the closest earlier entry in bundled_etcd.py. An unknown minor release is rejected, because a
+wrong guess would invalidate the upgrade check.
 
-Settings that a newer minor does not know any more:
-
-- As a flag such a setting ends etcd at its start, whatever its value. As a variable it is a warning, and in a
-  --config-file nothing at all: what it did is off from then on.
-- The new names of `--experimental-…` came with 3.6, which knows the old ones as well: there is a
-  release in which to rename them.
-- The table is held against real programs (tests/real/test_upgrade_settings.py).
+For known problems in individual etcd releases, see docs/concepts/upgrade-checks.md.
 """
 
 from __future__ import annotations
@@ -34,7 +24,7 @@ from etcd_dr.hints import ShellCommand, hint
 Minor = tuple[int, int]
 
 _BUILT_AGAIN = {(32, 11): "3.5.26", (33, 7): "3.5.26", (33, 13): "3.6.14", (34, 3): "3.6.7", (35, 0): "3.6.7"}
-"""The etcd of a second build of k3s and RKE2 (`+k3s2`, `+rke2r2`) where it is a newer one."""
+"""The etcd versions of the k3s and RKE2 rebuilds (`+k3s2`, `+rke2r2`) that updated etcd, by (minor, patch)."""
 _NAMES = {
     "kubernetes": "Kubernetes",
     "k8s": "Kubernetes",
@@ -44,16 +34,17 @@ _NAMES = {
     "rke2": "RKE2",
 }
 _OF_KUBEADM = frozenset({"experimental-initial-corrupt-check", "experimental-watch-progress-notify-interval"})
-"""What kubeadm sets for each etcd, by the names that this one knows (cmd/kubeadm/app/phases/etcd/local.go)."""
+"""Flags that kubeadm sets itself and renames to match the etcd version (cmd/kubeadm/app/phases/etcd/local.go)."""
 KNOWN_MINORS: Sequence[Minor] = ((3, 4), (3, 5), (3, 6), (3, 7))
 _ASKED = re.compile(
-    r"(?:(?P<product>etcd|kubernetes|k8s|kubeadm|talos|k3s|rke2)[\s:=@/-]*)?v?(?P<major>\d{1,3})\.(?P<minor>\d{1,3})(?:\.(?P<patch>\d{1,3}))?"
+    r"(?:(?P<product>etcd|kubernetes|k8s|kubeadm|talos|k3s|rke2)[\s:=@/-]*)?"
+    r"v?(?P<major>\d{1,3})\.(?P<minor>\d{1,3})(?:\.(?P<patch>\d{1,3}))?"
     r"(?P<build>[-+][\w.+-]{0,40})?",
     re.IGNORECASE,
 )
 
 _BUILD = re.compile(r"(?P<product>k3s|rke2)(?:r?(?P<number>\d+))?$|k0s", re.IGNORECASE)
-"""In a release of Kubernetes whose etcd is not kubeadm's, such as 1.34.3+rke2r1."""
+"""Matches the build suffix of a distribution that includes its own etcd, as in 1.34.3+rke2r1."""
 _GATES = {
     "experimental-stop-grpc-service-on-defrag": "StopGRPCServiceOnDefrag",
     "experimental-initial-corrupt-check": "InitialCorruptCheck",
@@ -63,21 +54,23 @@ _GATES = {
     "experimental-enable-lease-checkpoint-persist": "LeaseCheckpointPersist",
 }
 _RENAMED = (
-    *(
-        "bootstrap-defrag-threshold-megabytes",
-        "compact-hash-check-time",
-        "compaction-batch-limit",
-        "compaction-sleep-interval",
-    ),
-    *(
-        "corrupt-check-time",
-        "distributed-tracing-address",
-        "distributed-tracing-instance-id",
-        "distributed-tracing-sampling-rate",
-    ),
-    *("distributed-tracing-service-name", "downgrade-check-time", "enable-distributed-tracing", "memory-mlock"),
-    *("peer-skip-client-san-verification", "snapshot-catchup-entries", "warning-apply-duration"),
-    *("warning-unary-request-duration", "watch-progress-notify-interval"),
+    "bootstrap-defrag-threshold-megabytes",
+    "compact-hash-check-time",
+    "compaction-batch-limit",
+    "compaction-sleep-interval",
+    "corrupt-check-time",
+    "distributed-tracing-address",
+    "distributed-tracing-instance-id",
+    "distributed-tracing-sampling-rate",
+    "distributed-tracing-service-name",
+    "downgrade-check-time",
+    "enable-distributed-tracing",
+    "memory-mlock",
+    "peer-skip-client-san-verification",
+    "snapshot-catchup-entries",
+    "warning-apply-duration",
+    "warning-unary-request-duration",
+    "watch-progress-notify-interval",
 )
 GONE: Mapping[tuple[int, int], Mapping[str, str]] = {
     (3, 5): {
@@ -88,30 +81,44 @@ GONE: Mapping[tuple[int, int], Mapping[str, str]] = {
     },
     (3, 6): dict.fromkeys(
         (
-            *("enable-v2", "experimental-enable-v2v3", "proxy", "proxy-dial-timeout", "proxy-failure-wait"),
-            *("proxy-read-timeout", "proxy-refresh-interval", "proxy-write-timeout"),
+            "enable-v2",
+            "experimental-enable-v2v3",
+            "proxy",
+            "proxy-dial-timeout",
+            "proxy-failure-wait",
+            "proxy-read-timeout",
+            "proxy-refresh-interval",
+            "proxy-write-timeout",
         ),
         "",
     ),
     (3, 7): {
-        **dict.fromkeys(("discovery", "discovery-proxy"), ""),  # a member that has its data goes by neither
+        **dict.fromkeys(("discovery", "discovery-proxy"), ""),  # A member with existing data ignores both.
         **{f"experimental-{name}": name for name in _RENAMED},
         **{name: f"feature-gates={gate}=" for name, gate in _GATES.items()},
     },
 }
-"""What each minor does not know any more, with the setting that takes its place; empty: there is none."""
+"""The settings that each minor version removes, mapped to their replacements (empty if there is no replacement).
+
+etcd 3.6 accepts both the `--experimental-*` flags and their new names, so users can rename them before upgrading to
+3.7. tests/real/test_upgrade_settings.py checks this table against real etcd binaries.
+"""
 _FILE_NAMES = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
-"""Keys of a --config-file that are spelt otherwise than their flag."""
+"""The --config-file keys that are spelled differently from the corresponding flags."""
 _OFF = ("", "false", "off", "0")
 _SWITCHED_ON = ("log-level=debug",)
-"""What takes the place of a switch that is on; of one that is off, nothing does."""
+"""Replacements that apply only if the removed Boolean flag was enabled."""
 
 
 @dataclass(frozen=True, slots=True)
 class ComingEtcd:
-    """The etcd that an upgrade brings. `patch` None: the newest of its minor. `brought_by` is whose upgrade it is, as
-    `Kubernetes 1.34`; empty: etcd's own. `renames` are the settings that whoever brings it has made, and renames by
-    itself. `commands` are those of its distribution, where that tells how the nodes run etcd."""
+    """The etcd version that an upgrade installs.
+
+    - `patch` is None for the latest patch release.
+    - `bundled_with` is the distribution release, such as `Kubernetes 1.34`, or empty for a standalone etcd upgrade.
+    - `managed_settings` are the settings that the distribution renames automatically.
+    - `platform` is set if the distribution determines how the nodes run etcd.
+    """
 
     minor: Minor
     patch: int | None = None
@@ -120,20 +127,20 @@ class ComingEtcd:
     commands: Platform | None = None
 
     def __str__(self) -> str:
-        return f"{minor_text(self.minor)}{'' if self.patch is None else f'.{self.patch}'}"
+        return minor_text(self.minor) if self.patch is None else f"{minor_text(self.minor)}.{self.patch}"
 
     @property
     def said(self) -> str:
-        """The release with who brings it."""
+        """The version for display, such as `etcd 3.6.5 (with Kubernetes 1.34)`."""
         return f"etcd {self} (with {self.brought_by})" if self.brought_by else f"etcd {self}"
 
     @property
     def version(self) -> EtcdVersion | None:
-        """The exact release; None where the newest patch is meant."""
+        """The exact version, or None if the target is the latest patch release."""
         return None if self.patch is None else EtcdVersion(*self.minor, self.patch)
 
     def is_before(self, patch: int) -> bool:
-        """Whether it is an older patch of its minor; the newest one is none."""
+        """Return whether the target's patch number is specified and lower than `patch`."""
         return self.patch is not None and self.patch < patch
 
 
@@ -145,76 +152,79 @@ def following(minor: Minor) -> Minor:
     return (minor[0], minor[1] + 1)
 
 
-def minors_between(running: Minor, coming: Minor) -> tuple[Minor, ...]:
-    """Return the minors that an upgrade comes to, in order, the last one included."""
-    return (
-        tuple((running[0], minor) for minor in range(running[1] + 1, coming[1] + 1)) if running[0] == coming[0] else ()
-    )
+def minors_between(running: Minor, target: Minor) -> tuple[Minor, ...]:
+    """Return the minor versions after `running`, up to and including `target`."""
+    if running[0] != target[0]:
+        return ()
+    return tuple((running[0], minor) for minor in range(running[1] + 1, target[1] + 1))
 
 
 def minor_of(version: str | None) -> Minor | None:
-    """Return the minor of a version such as `3.5.0` or `3.5`; None where there is none."""
-    found = EtcdVersion.parse(f"{version}.0" if version and version.count(".") == 1 else version or "")
-    return found.minor_line if found is not None else None
+    """Parse a version such as `3.5.0` or `3.5` into (major, minor), or return None if it is invalid."""
+    parsed = EtcdVersion.parse(f"{version}.0" if version and version.count(".") == 1 else version or "")
+    return parsed.minor_line if parsed is not None else None
 
 
 def coming_etcd(text: str, *, platform: Platform) -> ComingEtcd:
-    """Return which etcd is meant by `3.6`, `3.6.17`, `1.34` on kubeadm, or `1.12` on Talos. Raises UsageError."""
+    """Resolve a `--to` value, such as `3.6.17`, `1.34` (kubeadm) or `1.12` (Talos), to an etcd version.
 
-    def refusal(why: str, next_step: str) -> UsageError:
-        return UsageError(why, subject=f"--to {text[:60]}", next_step=next_step)
+    Raises UsageError if the version is invalid or unknown.
+    """
 
-    found = _ASKED.fullmatch(text.strip())
-    if found is None:
-        raise refusal(
+    def usage_error(message: str, next_step: str) -> UsageError:
+        return UsageError(message, subject=f"--to {text[:60]}", next_step=next_step)
+
+    match = _ASKED.fullmatch(text.strip())
+    if match is None:
+        raise usage_error(
             "invalid version; expected a version such as 3.6, 3.6.17 or 1.34",
             "Specify an etcd version, such as --to 3.6. For the etcd versions included in Kubernetes and Talos, see "
             "`etcd-dr docs etcd-releases`.",
         )
-    product = (found["product"] or "").lower()
-    major = int(found["major"])
-    minor = int(found["minor"])
-    patch = int(found["patch"]) if found["patch"] is not None else None
+    product = (match["product"] or "").lower()
+    major = int(match["major"])
+    minor = int(match["minor"])
+    patch = int(match["patch"]) if match["patch"] is not None else None
     if major == 3 and product in ("", "etcd"):
         if (major, minor) not in KNOWN_MINORS:
-            raise refusal(
+            raise usage_error(
                 f"unsupported etcd version (supported: {minor_text(KNOWN_MINORS[0])} to "
                 f"{minor_text(KNOWN_MINORS[-1])})",
                 "If your etcd version is newer, check for an etcd-dr update that supports it.",
             )
         return ComingEtcd((major, minor), patch)
-    build = _BUILD.search(found["build"] or "")
+    build = _BUILD.search(match["build"] or "")
     if build is not None and build["product"] is None:
-        raise refusal(
+        raise usage_error(
             "cannot determine which etcd version this distribution includes",
             "Look up the etcd version in the distribution's release notes and specify it, such as --to 3.6.",
         )
     product = build["product"].lower() if build is not None else product
     name = _NAMES.get(product, "") if product else platform.distribution
     if major != 1 or not name:
-        raise refusal(
+        raise usage_error(
             "not a valid etcd 3.x version",
             "Specify an etcd version, such as --to 3.6, or a distribution and its version, such as --to "
             "kubernetes-1.34 or --to v1.34.3+k3s1. You can omit the distribution only if control_plane.platform is "
             "static-pod or the cluster runs on Talos.",
         )
     if platform.has_machine_api and (name != "Talos" or (not product and minor > max(TALOS_RELEASES))):
-        raise refusal(
+        raise usage_error(
             f"unknown Talos version (on Talos, upgrading Kubernetes to {major}.{minor} does not change the etcd "
             "version)",
             "Specify a Talos version, such as --to 1.12, or an etcd version, such as --to 3.6.",
         )
-    coming = _brought(name, minor, patch, refusal)
+    target = _brought(name, minor, patch, usage_error)
     is_first_build = build is None or int(build["number"] or 1) == 1
-    again = None if is_first_build else EtcdVersion.parse(_BUILT_AGAIN.get((minor, patch or 0), ""))
-    return coming if again is None else replace(coming, patch=again.patch)
+    rebuild_version = None if is_first_build else EtcdVersion.parse(_BUILT_AGAIN.get((minor, patch or 0), ""))
+    return target if rebuild_version is None else replace(target, patch=rebuild_version.patch)
 
 
-def _brought(name: str, minor: int, patch: int | None, refusal: Callable[[str, str], UsageError]) -> ComingEtcd:
-    """Return what a release of a distribution brings; without a patch, its newest one."""
+def _brought(name: str, minor: int, patch: int | None, usage_error: Callable[[str, str], UsageError]) -> ComingEtcd:
+    """Return the etcd version included in a distribution release. If `patch` is None, use the latest patch."""
     table = RELEASES_BY_DISTRIBUTION[name]
     if minor not in table:
-        how = (
+        lookup_hint = (
             hint(
                 "To find the etcd version, run:",
                 ShellCommand("kubeadm config images list --kubernetes-version VERSION"),
@@ -222,26 +232,26 @@ def _brought(name: str, minor: int, patch: int | None, refusal: Callable[[str, s
             if name == "Kubernetes"
             else f"The {name} release notes list the etcd version."
         )
-        raise refusal(
+        raise usage_error(
             f"unknown {name} version (known: 1.{min(table)} to 1.{max(table)})",
-            hint("Specify the etcd version that the release includes, such as --to 3.7.", how),
+            hint("Specify the etcd version that the release includes, such as --to 3.7.", lookup_hint),
         )
-    steps = table[minor]
-    reached = [etcd for since, etcd in steps if patch is None or since <= patch]
-    version = EtcdVersion.parse(reached[-1] if reached else steps[0][1])
-    assert version is not None  # noqa: S101 - the tables above
-    said = f"{name} 1.{minor}{'' if patch is None else f'.{patch}'}"
+    entries = table[minor]
+    versions = [etcd for first_patch, etcd in entries if patch is None or first_patch <= patch]
+    version = EtcdVersion.parse(versions[-1] if versions else entries[0][1])
+    assert version is not None  # noqa: S101 - the release tables contain only valid versions
+    release = f"{name} 1.{minor}{'' if patch is None else f'.{patch}'}"
     return ComingEtcd(
         version.minor_line,
         version.patch,
-        said,
+        release,
         renames=_OF_KUBEADM if name == "Kubernetes" else frozenset(),
         commands=platform_named(name.lower()) if table is K3S_RELEASES else None,
     )
 
 
 class Written(StrEnum):
-    """Where a setting is made."""
+    """The source of an etcd setting."""
 
     FLAG = "flag"
     VARIABLE = "variable"
@@ -252,14 +262,15 @@ _REFUSED: Mapping[tuple[int, int], frozenset[tuple[str, str, Written]]] = {
     (3, 5): frozenset(("logger", "capnslog", written) for written in Written),
     (3, 6): frozenset(("v2-deprecation", "not-yet", written) for written in (Written.FLAG, Written.VARIABLE)),
 }
-"""Values with which a minor does not start, where the setting itself stays."""
+"""Values that prevent a minor version from starting, although the setting itself still exists."""
 
 
 @dataclass(frozen=True, slots=True)
 class GoneSetting:
-    """A setting that the next release does not take. `instead` is the one in its place, empty where there is none.
+    """A configured setting that the target etcd version no longer supports.
 
-    `ends_etcd`: etcd does not start with it. Else what it did is off from then on.
+    `successor` is the setting that replaces it, if any. A removed flag prevents startup regardless of its value. etcd
+    ignores a removed environment variable with a warning, and a removed configuration file key silently.
     """
 
     name: str
@@ -270,12 +281,12 @@ class GoneSetting:
 
     @property
     def said(self) -> str:
-        """How it is written there."""
+        """The setting and its value, formatted as a flag, environment variable or configuration file entry."""
         return self._as_written(self.name, self.value)
 
     @property
     def replacement(self) -> str:
-        """What to write in the same place instead; empty where nothing takes its place."""
+        """The replacement setting in the same syntax as the original, or an empty string if there is no replacement."""
         if not self.instead:
             return ""
         name, equals, value = self.instead.partition("=")
@@ -290,31 +301,33 @@ class GoneSetting:
 
 
 def gone_settings(settings: WrittenSettings, minors: Sequence[tuple[int, int]]) -> tuple[GoneSetting, ...]:
-    """Return what is set here and not taken by the minors that an upgrade comes to. Without a new
-    name, what was off harms only as a flag."""
-    places = ((Written.FLAG, settings.flags), (Written.VARIABLE, settings.variables), (Written.FILE, settings.config))
-    return tuple(
-        found
-        for minor in minors
-        for written, made in places
-        for name, value in made.items()
-        if (found := _judged(name, value, written, minor)) is not None
-    )
+    """Return the configured settings that are removed in any of the given minor versions.
+
+    A disabled setting with no replacement is harmless unless it is a flag, so it is reported only in that case.
+    """
+    sources = ((Written.FLAG, settings.flags), (Written.VARIABLE, settings.variables), (Written.FILE, settings.config))
+    removed = []
+    for minor in minors:
+        for source, values in sources:
+            for name, value in values.items():
+                if (setting := _judged(name, value, source, minor)) is not None:
+                    removed.append(setting)
+    return tuple(removed)
 
 
 def serves_v2(settings: WrittenSettings) -> bool:
-    """Whether a member of 3.5 answers the v2 API: each health probe is a request of it then."""
-    places = (settings.flags, settings.variables, settings.config)
-    return any(made.get("enable-v2", "").lower() not in _OFF for made in places)
+    """Return whether the v2 API is enabled. If so, etcd 3.5 makes a v2 request for every health probe."""
+    sources = (settings.flags, settings.variables, settings.config)
+    return any(values.get("enable-v2", "").lower() not in _OFF for values in sources)
 
 
-def _judged(name: str, value: str, written: Written, minor: tuple[int, int]) -> GoneSetting | None:
-    if (name, value, written) in _REFUSED.get(minor, ()):
-        return GoneSetting(name, value, written, "", ends_etcd=True)
-    instead = GONE.get(minor, {}).get(_FILE_NAMES.get(name, name))
+def _judged(name: str, value: str, source: Written, minor: tuple[int, int]) -> GoneSetting | None:
+    if (name, value, source) in _REFUSED.get(minor, ()):
+        return GoneSetting(name, value, source, "", ends_etcd=True)
+    successor = GONE.get(minor, {}).get(_FILE_NAMES.get(name, name))
     is_off = value.lower() in _OFF
-    if is_off and instead in _SWITCHED_ON:
-        instead = ""
-    if instead is None or (written is not Written.FLAG and not instead and is_off):
+    if is_off and successor in _SWITCHED_ON:
+        successor = ""
+    if successor is None or (source is not Written.FLAG and not successor and is_off):
         return None
-    return GoneSetting(name, value, written, instead, ends_etcd=written is Written.FLAG)
+    return GoneSetting(name, value, source, successor, ends_etcd=source is Written.FLAG)

@@ -1,13 +1,10 @@
-"""What a look at control plane nodes showed: frozen, whole, and without an opinion.
+"""Immutable results of inspecting control-plane nodes, through a shell or the Talos machine API.
 
-- The doctor, recoveries and upgrades read the same `NodeReport`. What it means is said by domain/health/findings and
-  domain/recovery.
-- Nodes are read over a shell (static pods, units, processes of this machine) or through Talos' machine API: then
-  `talos` has its answers as they came.
-- What could not be found out is None, NOT_ASKED or empty, never a guess; where "there is none" is a fact, it is a
-  value of its own.
-- Ids are etcd's integers, sizes bytes, paths the node's own, times aware UTC by our clock where not said otherwise;
-  settings go by the names of etcd's flags, texts of Talos are Talos' own.
+`doctor`, recoveries and upgrade checks share these reports. domain/health/findings and domain/recovery interpret them.
+An unknown value is None, `NOT_PROBED` or empty, and is distinguished from a confirmed absence.
+
+Paths refer to the node's file system, and settings are keyed by etcd flag name. Times are timezone-aware UTC and use
+the local clock unless stated otherwise.
 """
 
 from __future__ import annotations
@@ -33,7 +30,7 @@ _SHELL_WORDS = frozenset(";|&<>$*^")
 
 @dataclass(frozen=True, slots=True)
 class PodManifest:
-    """One file of the kubelet's manifests directory. `problem` says why it cannot be read, empty where it can."""
+    """A file in the kubelet's static pod directory. `problem` describes the error if the file is unreadable."""
 
     file: str
     pod: str = ""
@@ -49,7 +46,7 @@ class PodManifest:
 
 @dataclass(frozen=True, slots=True)
 class UnitState:
-    """What systemd says of a unit; `active` as systemd has it: active, failed, inactive, activating."""
+    """The state of a systemd unit. `active` is its ActiveState, such as `active` or `failed`."""
 
     name: str
     exists: bool
@@ -60,7 +57,7 @@ class UnitState:
 
 @dataclass(frozen=True, slots=True)
 class ContainerStatus:
-    """One container of the runtime. `attempt` counts from 0 how often the kubelet started it anew."""
+    """A container's status as reported by the container runtime. `attempt` is the number of restarts."""
 
     name: str
     state: str
@@ -73,7 +70,10 @@ class ContainerStatus:
 
 @dataclass(frozen=True, slots=True)
 class PathStatus:
-    """One path. `kind` is stat's: directory, regular file; empty: it is not there. `owner` and `group` are numbers."""
+    """The result of running `stat` on a path.
+
+    `kind` is the file type, such as `directory` or `regular file`. It is empty if the path does not exist.
+    """
 
     path: str
     kind: str = ""
@@ -89,7 +89,10 @@ class PathStatus:
 
 @dataclass(frozen=True, slots=True)
 class DiskRoom:
-    """The file system of the data directory. Inodes are None where it has no fixed number of them, as btrfs."""
+    """The capacity and free space of the file system that contains the data directory.
+
+    The inode counts are None if the file system allocates inodes dynamically, as btrfs does.
+    """
 
     free_bytes: int
     total_bytes: int
@@ -100,7 +103,10 @@ class DiskRoom:
 
 @dataclass(frozen=True, slots=True)
 class HostCertificate:
-    """A certificate in a file of the node. `flag` is the one that names it to etcd; `names` are DNS names and addresses."""
+    """A certificate stored on a node.
+
+    `flag` is the etcd flag that refers to the file. `names` contains the certificate's DNS names and IP addresses.
+    """
 
     path: str
     flag: str
@@ -115,90 +121,97 @@ class HostCertificate:
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """What one node told, whoever asked: a recovery asks for less than the doctor.
+    """The result of inspecting one node. A recovery collects fewer fields than `doctor`."""
 
-    - The way there: `login` is a command that leads there, to put a command behind; `needs_sudo`: not as root.
-      `failure`: why it did not answer, or not to the end; `silent_at` is the question that it stopped at.
-    - The machine: `clock` is the one by which it dates its log, `addresses` are its own. `holders` say which program
-      listens on a port, where that is known.
-    - How it starts etcd: `etcd` None: that is not known, and nothing follows from defaults. `why_unknown` says why,
-      and `config_fault` where a --config-file is to blame. `etcd_version` is what its program or image says.
-      `settings_file` and `log_file` are etcd's where plain files hold them, and no manifest, unit or journal does.
-      `certificates` and `files` are those that it is started with.
-    - What runs: `is_running`: an etcd as this node is meant to start it; None: not known. `writers` are what a
-      recovery keeps from writing to etcd, such as kube-apiserver, in the order in which they are stopped, and whether
-      they run. `fences` are files by which a recovery keeps something stopped.
-    - Its data: `data` None: it could not be looked at, or it is on the `missing_disk`. `data_paths` are that
-      directory and what is in it, `fixed` a mount point in the place of one that a recovery has to rename. `records`
-      is what the member's next start will go by.
-    - The kubelet and its pods: `elsewhere` are manifests of etcd outside of the kubelet's directory.
-    - `talos` has the answers of a Talos node, of which this is what recoveries go by. `pods` is the StatefulSet
-      whose pod this node is, and `owners` are what else writes that set or its data.
-    """
-
+    # Connection
     name: str
     place: str = ""
     login: str = ""
+    """The command prefix for running a command on the node."""
     needs_sudo: bool = False
     failure: Failure | None = None
+    """The error that prevented or interrupted the inspection."""
     silent_at: str = ""
+    """The part of the inspection during which the node stopped responding."""
 
+    # Host
     hostname: str = ""
     clock: ClockReading | None = None
+    """The offset of the clock that the node uses for log timestamps."""
     addresses: frozenset[str] = frozenset()
     has_swap: bool = False
     listening: frozenset[int] | None = None
     holders: Mapping[int, str] = field(default_factory=dict)
+    """The program that listens on each port, if known."""
 
+    # etcd configuration
     etcd: Launch | None = None
+    """The startup configuration, or None if unknown. In that case, do not assume etcd's defaults."""
     etcd_version: str | None = None
+    """The version of the etcd binary or image."""
     why_unknown: str = ""
+    """The reason why the startup configuration could not be determined."""
     config_fault: ConfigFault | None = None
     settings_file: str = ""
+    """The file that contains etcd's settings, if they are not in a manifest or systemd unit."""
     log_file: str = ""
+    """The path of etcd's log, if etcd logs to a plain file."""
     certificates: tuple[HostCertificate, ...] = ()
     files: tuple[PathStatus, ...] = ()
+    """The status of the files that etcd's settings refer to."""
 
+    # Processes
     is_running: bool | None = None
+    """Whether the node's configured etcd is running, or None if unknown."""
     process_uid: int | None = None
     unit: UnitState | None = None
     log_tail: tuple[str, ...] = ()
     writers: Mapping[str, bool] = field(default_factory=dict)
+    """Whether each etcd client, such as kube-apiserver, is running. A recovery stops the clients in this order."""
     fences: tuple[str, ...] = ()
+    """The files that a recovery uses to keep etcd or its clients stopped."""
 
+    # Data
     data: DataState | None = None
+    """The state of the data directory, or None if it could not be inspected or its disk is not mounted."""
     missing_disk: MissingDisk | None = None
     disk: DiskRoom | None = None
     data_paths: tuple[PathStatus, ...] = ()
+    """The status of the data directory and its contents."""
     fixed: str = ""
+    """A directory that a recovery needs to rename but cannot, because it is a mount point."""
     records: MemberRecords | None = None
 
+    # Kubelet and static pods
     manifests: Answer[tuple[PodManifest, ...]] = NOT_ASKED
     manifests_dir: str = ""
     static_pod_path: str = ""
     elsewhere: tuple[str, ...] = ()
+    """The paths of etcd manifests outside the kubelet's static pod directory."""
     kubelet: UnitState | None = None
     kubelet_log: tuple[str, ...] = ()
     runtime_units: tuple[UnitState, ...] = ()
     containers: Answer[tuple[ContainerStatus, ...]] = NOT_ASKED
     apiserver_runs: bool | None = None
 
+    # Platform-specific details
     talos: TalosReport | None = None
     pods: StatefulSetReport | None = None
+    """The StatefulSet that this node belongs to, if the node is a pod."""
     owners: tuple[Owner, ...] = ()
 
     @property
     def answers(self) -> bool:
-        """Whether it answered anything at all."""
+        """Whether the node responded to at least part of the inspection."""
         return self.failure is None or bool(self.hostname)
 
     @classmethod
     def of_talos(cls, talos: TalosReport) -> NodeReport:
-        """Return a Talos node as recoveries see nodes of every platform.
+        """Convert Talos API results to a platform-independent report.
 
-        - An answer that is missing leaves a gap, never a guess; `why_unknown` says why.
-        - The cluster id in a data directory is not told: Talos' cluster is known by its authority (adapters/talos),
-          which is the same before and after a recovery, and so is no evidence here.
+        Fields whose queries failed stay unset, and `unknown_reason` lists the errors. The etcd cluster ID is not
+        available. adapters/talos identifies a cluster by its CA instead, which a recovery does not change, so that
+        identifier cannot distinguish old data from restored data.
         """
         launch = talos.launch
         mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
@@ -218,40 +231,43 @@ class NodeReport:
 
     @property
     def problem(self) -> str:
-        """Why it is not known how it starts etcd, or what its data is; empty where both are."""
+        """The reason why the startup configuration or data state is unknown, or an empty string if both are known."""
         return str(self.missing_disk or self.why_unknown)
 
     @property
     def why_no_launch(self) -> str:
-        """Why it is not known how this node starts etcd, as a clause; for a report whose `etcd` is None."""
+        """A message that explains why the startup configuration is unknown. Use it only if `etcd` is None."""
         if self.problem:
             return f"cannot determine how {self.name} starts etcd: {self.problem}"
         return f"no etcd startup configuration was found on {self.name}"
 
     @property
     def stored_members(self) -> StoredMembers | None:
-        """What its database says of the members, None where that was not read. Whom raft counts, its log may tell instead."""
+        """The membership stored in the node's database, or None if the database was not read.
+
+        If the database has no valid Raft configuration, the configuration is parsed from etcd's log.
+        """
         data = self.data
         if data is None or data.peek is None or not data.peek.members:
             return None
         stored = StoredMembers.of(data.peek.members, data.peek.raft, own_id=data.member_id)
         if stored.raft is not None or data.member_id is None:
             return stored
-        in_log = raft_members_in_log(self.log_tail, own_id=data.member_id)
-        return StoredMembers.of(data.peek.members, in_log, own_id=data.member_id)
+        logged_raft = raft_members_in_log(self.log_tail, own_id=data.member_id)
+        return StoredMembers.of(data.peek.members, logged_raft, own_id=data.member_id)
 
     @property
     def etcd_manifests(self) -> tuple[PodManifest, ...]:
-        return tuple(m for m in self.manifests.value or () if m.is_etcd)
+        return tuple(manifest for manifest in self.manifests.value or () if manifest.is_etcd)
 
     def container(self, name: str) -> ContainerStatus | None:
-        """Return the newest container of that name."""
-        found = [c for c in self.containers.value or () if c.name == name]
-        return max(found, key=lambda c: (c.attempt, c.is_running), default=None)
+        """Return the most recent container with the given name, or None if there is no such container."""
+        matches = [container for container in self.containers.value or () if container.name == name]
+        return max(matches, key=lambda container: (container.attempt, container.is_running), default=None)
 
     @property
     def attempts(self) -> int:
-        """How often the kubelet or systemd started etcd anew, as far as it is known."""
+        """The number of times that the kubelet or systemd restarted etcd, or 0 if unknown."""
         container = self.container("etcd")
         if container is not None:
             return container.attempt
@@ -260,7 +276,7 @@ class NodeReport:
         return self.unit.restarts if self.unit is not None else 0
 
     def command(self, words: str) -> str:
-        """Return a command that runs `words` on this node with root's rights."""
+        """Wrap a shell command so that it runs as root on this node."""
         if self.needs_sudo:
             words = f"sudo sh -c {shlex.quote(words)}" if _SHELL_WORDS & set(words) else f"sudo {words}"
         return f"{self.login} {shlex.quote(words)}" if self.login else words
@@ -268,7 +284,7 @@ class NodeReport:
 
 @dataclass(frozen=True, slots=True)
 class NodeAccess:
-    """The result of logging in to one node. `place` describes the connection, such as `ssh admin@10.0.0.1`."""
+    """The result of logging in to one node. `location` describes the connection, such as `ssh admin@10.0.0.1`."""
 
     name: str
     place: str

@@ -1,9 +1,8 @@
-"""etcd in the pods of a StatefulSet, as the Kubernetes API describes it: the set, its pods, their claims and volumes.
+"""Accessors for the Kubernetes API objects of an etcd StatefulSet and its pods, PVCs and volumes.
 
-- Objects stay the API's own JSON. What is asked of them here is what `health`, the doctor and recoveries share.
-- A set is *held* while its template has our scheduling gate and its update strategy is OnDelete: pods that run are left
-  alone, and a new one waits until the gate is taken from it (Kubernetes 1.30, "Pod Scheduling Readiness").
-- Settings are those of the set's own template, without what a hold has changed in it.
+To block pod scheduling, a recovery adds a scheduling gate to the pod template and sets the update strategy to OnDelete.
+Running pods are unaffected, and new pods wait until their gate is removed (Kubernetes 1.30, "Pod Scheduling
+Readiness"). etcd's settings are always read from the original template, without the recovery's changes.
 """
 
 from __future__ import annotations
@@ -21,13 +20,16 @@ from etcd_dr.domain.members.observation import NOT_ASKED, Answer
 
 Document = Mapping[str, Any]
 Values = Mapping[tuple[str, str], Mapping[str, str]]
-"""The data of ConfigMaps and Secrets, by kind (`configMap`, `secret`) and name; one that was not read is not there."""
+"""ConfigMap and Secret data, keyed by kind (`configMap` or `secret`) and name. Unread objects are omitted."""
 
 GATE = "etcd-dr.io/recovery"
-"""The name of our scheduling gate, and of the annotations by which a held set and its template tell what they were."""
+"""The name of the recovery's scheduling gate, and of the annotation that stores the original settings."""
 BITNAMI_CONFIG_FILE = "/opt/bitnami/etcd/conf/etcd.yaml"
-"""Bitnami's start script passes this file as --config-file if it exists (bitnami/containers, run.sh and etcd-env.sh).
-It ignores other names in that directory, including the `etcd.conf.yml` that some chart versions create."""
+"""The file that Bitnami's start script passes as --config-file if it exists.
+
+The script ignores other files in that directory, including the `etcd.conf.yml` that some chart versions create
+(bitnami/containers, run.sh and etcd-env.sh).
+"""
 _REFERENCE = re.compile(r"\$\$|\$\((\w+)\)")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)\}|(\w+))")
 _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)[^/]*$")
@@ -37,10 +39,10 @@ _OF_METADATA = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """What etcd is started with in one pod: `arguments` follow the program's name, `environment` is the container's.
+    """The arguments and environment of etcd in one pod.
 
-    `script`: the program that starts etcd, where that is not the container itself. `hidden`: why etcd may see other
-    flags than these; empty: it does not.
+    `arguments` excludes the program name. `script` is the wrapper that starts etcd, if any. If etcd's actual flags may
+    differ from `arguments`, `uncertainty` explains why.
     """
 
     arguments: tuple[str, ...]
@@ -51,7 +53,7 @@ class Command:
 
 @dataclass(frozen=True, slots=True)
 class StatefulSet:
-    """One set. `container_name` is that of etcd's container; empty: the one that looks most like it."""
+    """A StatefulSet that runs etcd. If `container_name` is empty, the etcd container is detected automatically."""
 
     document: Document
     container_name: str = ""
@@ -75,7 +77,7 @@ class StatefulSet:
 
     @property
     def is_ordered(self) -> bool:
-        """Whether a pod is made only once those before it are ready."""
+        """Whether each pod is created only after the previous pods are ready."""
         return bool(self.spec.get("podManagementPolicy") != "Parallel")
 
     @property
@@ -84,87 +86,91 @@ class StatefulSet:
 
     @property
     def notes(self) -> dict[str, Any]:
-        """What a hold keeps in the set's annotation: its `updateStrategy`, and by recovery which pods `ran`."""
+        """The state saved in the recovery annotation.
+
+        `updateStrategy` is the original update strategy. `ran` records which pods were running, for each recovery.
+        """
         return annotation(self.document)
 
     @property
     def template(self) -> dict[str, Any]:
-        """A copy of the set's own template: without our gate, and without what lets one member join."""
+        """A copy of the original pod template, without the scheduling gate or a recovery's container overrides."""
         template: dict[str, Any] = copy.deepcopy(self.spec["template"])
         spec = template["spec"]
         metadata = template["metadata"]
-        before = annotation(template).get("container", {})
+        original_fields = annotation(template).get("container", {})
         metadata["annotations"] = {name: text for name, text in metadata.get("annotations", {}).items() if name != GATE}
         spec["schedulingGates"] = [gate for gate in spec.get("schedulingGates", ()) if gate["name"] != GATE]
         etcd = self.container_in(template)
-        etcd |= before
-        for name in (name for name, value in before.items() if value is None):
-            del etcd[name]
+        etcd |= original_fields
+        for name, value in original_fields.items():
+            if value is None:
+                del etcd[name]
         return template
 
     @property
     def container(self) -> Document:
-        """etcd's container in the set's own template."""
+        """The etcd container in the original pod template."""
         return self.container_in(self.template)
 
     @property
     def has_bitnami_script(self) -> bool:
-        """Whether Bitnami's image starts etcd by its script, with only settings that etcd can also read without it."""
+        """Whether Bitnami's script starts etcd, using only settings that etcd can also read without the script."""
         container = self.container
         names = {entry["name"] for entry in container.get("env") or ()}
-        is_plain = not (container.get("command") or container.get("args") or any("ETCD_CFG_" in n for n in names))
+        is_plain = not (container.get("command") or container.get("args") or any("ETCD_CFG_" in name for name in names))
         return "ETCD_ON_K8S" in names and is_plain
 
     @property
     def etcd_version(self) -> str | None:
-        """What the tag of etcd's image says; None where it is no version."""
-        found = _VERSION.search(self.container.get("image", "").partition("@")[0])
-        return found[1] if found else None
+        """The etcd version in the image tag, or None if the tag is not a version."""
+        match = _VERSION.search(self.container.get("image", "").partition("@")[0])
+        return match[1] if match else None
 
     @property
     def as_owner(self) -> Document:
-        """What an object has in its `ownerReferences` that goes with the set."""
+        """An `ownerReferences` entry that makes Kubernetes delete an object together with this StatefulSet."""
         uid = self.document["metadata"]["uid"]
         return {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": self.name, "uid": uid}
 
     def container_in(self, pod: Document) -> dict[str, Any]:
-        """Return etcd's container of a pod or a template."""
+        """Return the container in a pod or pod template that is most likely to run etcd."""
 
-        def likeness(container: Document) -> tuple[bool, ...]:
+        def score(container: Document) -> tuple[bool, ...]:
             program = posixpath.basename(next(iter(container.get("command") or ()), ""))
             name = container["name"]
             image = container.get("image", "")
             return name == self.container_name, name == "etcd", program == "etcd", "etcd" in image
 
-        found: dict[str, Any] = max(pod["spec"]["containers"], key=likeness)
-        return found
+        best_match: dict[str, Any] = max(pod["spec"]["containers"], key=score)
+        return best_match
 
     def pod_name(self, number: int) -> str:
-        """Return the name of the first pod for 0, and so on."""
+        """Return the name of the pod at a zero-based index, taking `ordinals.start` into account."""
         return f"{self.name}-{self.spec.get('ordinals', {}).get('start', 0) + number}"
 
     def claims_of(self, pod: str) -> dict[str, str]:
-        """Return the names of a pod's claims, by the name of their volume in it."""
+        """Return the names of a pod's PVCs, keyed by volume name."""
         names = (claim["metadata"]["name"] for claim in self.spec.get("volumeClaimTemplates") or ())
         return {name: f"{name}-{pod}" for name in names}
 
     def mount_of(self, path: str) -> Document | None:
-        """Return the volume mount of etcd's container in which a path lies."""
+        """Return the etcd container's innermost volume mount that contains `path`, or None."""
         mounts = self.container.get("volumeMounts") or ()
-        around = [mount for mount in mounts if f"{path}/".startswith(f"{mount['mountPath'].rstrip('/')}/")]
-        return max(around, key=lambda mount: len(mount["mountPath"]), default=None)
+        enclosing = [mount for mount in mounts if f"{path}/".startswith(f"{mount['mountPath'].rstrip('/')}/")]
+        return max(enclosing, key=lambda mount: len(mount["mountPath"]), default=None)
 
     def claim_of(self, path: str, pod: str) -> str | None:
-        """Return the claim of a pod in which a path lies; None: what is written there is gone with the pod."""
+        """Return the name of the pod's PVC that contains `path`, or None if the path is not on a PVC."""
         mount = self.mount_of(path)
         return self.claims_of(pod).get(mount["name"]) if mount is not None else None
 
     def is_mounted_from_api(self, path: str) -> bool:
-        """Say whether a path lies in a claim, a Secret or a ConfigMap, which other pods can mount too."""
-        mounted = (self.mount_of(path) or {}).get("name")
+        """Return whether `path` is on a PVC, Secret or ConfigMap volume, which another pod can also mount."""
+        volume_name = (self.mount_of(path) or {}).get("name")
         volumes = self.template["spec"].get("volumes") or ()
-        volume: Document = next((each for each in volumes if each["name"] == mounted), {})
-        return mounted in self.claims_of("") or any(kind in volume for kind in ("secret", "configMap", "projected"))
+        volume: Document = next((candidate for candidate in volumes if candidate["name"] == volume_name), {})
+        return volume_name in self.claims_of("") or any(kind in volume for kind in ("secret", "configMap", "projected"))
 
     def keys_at(self, path: str, environment: Mapping[str, str]) -> list[tuple[str, str, str]]:
         """Return the kind, name and key of each Secret or ConfigMap entry that may provide a file in etcd's container.
@@ -183,12 +189,13 @@ class StatefulSet:
                 continue
             for kind, name, source in volume_sources(volume):
                 keys = {posixpath.normpath(item["path"]): item["key"] for item in source.get("items") or ()}
-                if key := keys.get(path_in_volume) if keys else path_in_volume:
+                key = keys.get(path_in_volume) if keys else path_in_volume
+                if key:
                     candidates.append((kind, name, key))
         return candidates
 
     def _has_bitnami_config_file(self, values: Values, environment: Mapping[str, str]) -> bool:
-        """Return whether Bitnami's script finds its configuration file. An unreadable ConfigMap may contain it."""
+        """Return whether Bitnami's configuration file is mounted. An unreadable ConfigMap is assumed to contain it."""
         if not self.has_bitnami_script:
             return False
         candidates = self.keys_at(BITNAMI_CONFIG_FILE, environment)
@@ -196,19 +203,22 @@ class StatefulSet:
 
     @property
     def references(self) -> frozenset[tuple[str, str]]:
-        """The ConfigMaps and Secrets that determine etcd's variables and flags, as keys of `Values`."""
+        """The kind and name of each ConfigMap and Secret that affects etcd's environment or flags."""
         container = self.container
-        found = set()
+        references = set()
         for kind in ("configMap", "secret"):
             sources = [entry.get(f"{kind}Ref") for entry in container.get("envFrom") or ()]
             sources += [entry.get("valueFrom", {}).get(f"{kind}KeyRef") for entry in container.get("env") or ()]
-            found |= {(kind, source["name"]) for source in sources if source}
+            references |= {(kind, source["name"]) for source in sources if source}
         if self.has_bitnami_script:
-            found |= {(kind, name) for kind, name, _ in self.keys_at(BITNAMI_CONFIG_FILE, {})}
-        return frozenset(found)
+            references |= {(kind, name) for kind, name, _ in self.keys_at(BITNAMI_CONFIG_FILE, {})}
+        return frozenset(references)
 
     def command(self, pod: str, values: Values, *, running: Document | None = None) -> Command:
-        """Return what etcd is started with in this pod. `running` is the pod as it is now, which knows its address."""
+        """Resolve etcd's arguments and environment for a pod.
+
+        `running` is the live pod object, which provides fields such as the pod's IP address.
+        """
         container = self.container
         environment = {"HOSTNAME": pod}
         for name, value in self._variables(container, pod, values, running or {}):
@@ -218,7 +228,8 @@ class StatefulSet:
         program = [expanded(word, environment) for word in container.get("command") or ()]
         arguments = [expanded(word, environment) for word in container.get("args") or ()]
         words = [*program, *arguments]
-        # Without a command the image says what runs. etcd's own has no entry point, so its arguments may begin with etcd.
+        # Without a command, the image's entrypoint runs. The official etcd image has no entrypoint, so the first
+        # argument can be the etcd binary.
         if not words or words[0].startswith("-"):
             return Command(tuple(words), environment)
         if posixpath.basename(words[0]) == "etcd":
@@ -227,18 +238,18 @@ class StatefulSet:
         flags = _flags_in_script(words[2], environment) if is_inline else None
         if flags is not None:
             return Command(flags, environment, script=words[0])
-        hidden = (
+        uncertainty = (
             f"etcd is started through {words[0]}, so it may not receive the flags and environment variables in the "
             "pod template"
         )
-        return Command((), environment, script=words[0], hidden=hidden)
+        return Command((), environment, script=words[0], hidden=uncertainty)
 
     def _variables(self, container: Document, pod: str, values: Values, running: Document) -> Iterator[tuple[str, str]]:
-        """Yield the container's variables in the order in which the kubelet sets them; one that is not known is left out."""
+        """Yield the container's environment variables in the kubelet's order, skipping unresolvable variables."""
         for source in container.get("envFrom") or ():
             for kind in ("configMap", "secret"):
-                found = values.get((kind, source.get(f"{kind}Ref", {}).get("name", "")), {})
-                yield from ((f"{source.get('prefix', '')}{name}", value) for name, value in found.items())
+                data = values.get((kind, source.get(f"{kind}Ref", {}).get("name", "")), {})
+                yield from ((f"{source.get('prefix', '')}{name}", value) for name, value in data.items())
         for entry in container.get("env") or ():
             source = entry.get("valueFrom") or {}
             if not source:
@@ -246,28 +257,31 @@ class StatefulSet:
             elif "fieldRef" in source and (value := self._field(source["fieldRef"]["fieldPath"], pod, running)):
                 yield entry["name"], value
             for kind in ("configMap", "secret"):
-                named = source.get(f"{kind}KeyRef") or {}
-                if named.get("key") in (found := values.get((kind, named.get("name", "")), {})):
-                    yield entry["name"], found[named["key"]]
+                key_ref = source.get(f"{kind}KeyRef") or {}
+                if key_ref.get("key") in (data := values.get((kind, key_ref.get("name", "")), {})):
+                    yield entry["name"], data[key_ref["key"]]
 
     def _field(self, path: str, pod: str, running: Document) -> str:
-        if found := _OF_METADATA.fullmatch(path):
-            own = {"statefulset.kubernetes.io/pod-name": pod, "apps.kubernetes.io/pod-index": pod.rpartition("-")[2]}
-            return str({**self.template["metadata"].get(found[1], {}), **own}.get(found[2], ""))
-        known = {"metadata.name": pod, "metadata.namespace": self.namespace}
+        if match := _OF_METADATA.fullmatch(path):
+            pod_labels = {
+                "statefulset.kubernetes.io/pod-name": pod,
+                "apps.kubernetes.io/pod-index": pod.rpartition("-")[2],
+            }
+            return str({**self.template["metadata"].get(match[1], {}), **pod_labels}.get(match[2], ""))
+        static_fields = {"metadata.name": pod, "metadata.namespace": self.namespace}
         part, _, name = path.partition(".")
-        return known.get(path) or str(running.get(part, {}).get(name, ""))
+        return static_fields.get(path) or str(running.get(part, {}).get(name, ""))
 
 
 class _Written(str):
-    """A value that stands in the template itself: only there are references to other variables filled in."""
+    """An environment value defined directly in the template. Only these values can contain `$(NAME)` references."""
 
     __slots__ = ()
 
 
 def expanded(text: str, environment: Mapping[str, str]) -> str:
-    """Return a text with `$(NAME)` filled in as the kubelet does: one that is not known stays, and `$$` is a `$`."""
-    return _REFERENCE.sub(lambda found: environment.get(found[1], found[0]) if found[1] else "$", text)
+    """Expand `$(NAME)` references as the kubelet does. Unknown references are kept, and `$$` becomes `$`."""
+    return _REFERENCE.sub(lambda match: environment.get(match[1], match[0]) if match[1] else "$", text)
 
 
 def volume_sources(volume: Document) -> Iterator[tuple[str, str, Document]]:
@@ -279,48 +293,48 @@ def volume_sources(volume: Document) -> Iterator[tuple[str, str, Document]]:
 
 
 def _flags_in_script(script: str, environment: Mapping[str, str]) -> tuple[str, ...] | None:
-    """Return the flags of the one line of a script that starts etcd; None where that is not plain to see."""
+    """Return the flags that a shell script passes to etcd, or None if they cannot be determined statically."""
     lines = re.findall(
         r"(?:^|&&|;)\s*(?:exec\s+)?(?:\S*/)?etcd(?=\s|$)(.*)$", script.replace("\\\n", " "), re.MULTILINE
     )
     if len(lines) != 1:
         return None
-    is_set_here = frozenset(re.findall(r"(\w+)=", script))
-    known = {name: value for name, value in environment.items() if name not in is_set_here}
+    assigned_names = frozenset(re.findall(r"(\w+)=", script))
+    variables = {name: value for name, value in environment.items() if name not in assigned_names}
     try:
         words = shlex.split(lines[0], comments=True)
     except ValueError:
         return None
-    flags = tuple(_VARIABLE.sub(lambda found: known.get(found[1] or found[2], found[0]), word) for word in words)
-    return None if any(sign in flag for flag in flags for sign in "$`") else flags
+    flags = tuple(_VARIABLE.sub(lambda match: variables.get(match[1] or match[2], match[0]), word) for word in words)
+    return None if any(character in flag for flag in flags for character in "$`") else flags
 
 
 def annotation(document: Document) -> dict[str, Any]:
-    """Return what a hold has noted on a set, a template or a pod."""
+    """Return an object's parsed recovery annotation, or an empty dictionary if it is missing or invalid."""
     try:
-        found = json.loads(document["metadata"].get("annotations", {}).get(GATE) or "{}")
+        parsed = json.loads(document["metadata"].get("annotations", {}).get(GATE) or "{}")
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return parsed if isinstance(parsed, dict) else {}
 
 
 def is_gated(pod: Document) -> bool:
-    """Say whether a pod, or a template, has our gate."""
+    """Return whether a pod or pod template has the recovery's scheduling gate."""
     return any(gate["name"] == GATE for gate in pod["spec"].get("schedulingGates") or ())
 
 
 def container_status(pod: Document, name: str) -> Document:
-    """Return what the kubelet says of one container of a pod; nothing before it has tried to start it."""
+    """Return a container's status, or an empty mapping if the kubelet has not tried to start the container."""
     statuses = pod.get("status", {}).get("containerStatuses") or ()
     return next((status for status in statuses if status["name"] == name), {})
 
 
 @dataclass(frozen=True, slots=True)
 class StatefulSetReport:
-    """What the API said of a set at one moment. `statefulset` None: there is none of this name.
+    """The observed state of a StatefulSet and its pods, PVCs and volumes.
 
-    `pods` and `claims` are the set's own, by name. `volumes` are the PersistentVolumes that are or were bound to such a
-    claim; to list them takes a right for the whole cluster.
+    `statefulset` is None if the StatefulSet does not exist. `volumes` contains the PersistentVolumes that are or were
+    bound to its PVCs. Listing them requires a cluster-wide permission.
     """
 
     namespace: str
@@ -336,26 +350,32 @@ class StatefulSetReport:
 
     @property
     def members(self) -> tuple[str, ...]:
-        """The names of the pods that are meant to run. Of a set that is gone, or scaled to 0: those that had a claim."""
+        """The names of the expected pods.
+
+        If the StatefulSet was deleted or scaled to zero, the names are derived from its PVCs and volumes.
+        """
         if self.statefulset is not None and self.statefulset.replicas:
             return tuple(map(self.statefulset.pod_name, range(self.statefulset.replicas)))
         claims = [*self.claims, *(volume["spec"]["claimRef"]["name"] for volume in self.volumes.value or ())]
         return tuple(f"{self.name}-{number}" for number in sorted({int(name.rpartition("-")[2]) for name in claims}))
 
     def command(self, pod: str) -> Command | None:
-        """Return what etcd is started with in a pod; None where the set is gone."""
+        """Return etcd's arguments and environment in a pod, or None if the StatefulSet does not exist."""
         return self.statefulset.command(pod, self.values, running=self.pods.get(pod)) if self.statefulset else None
 
     def status(self, pod: str) -> Document:
-        """Return what the kubelet says of etcd's container in a pod; nothing where there is none."""
-        found = self.pods.get(pod)
-        return container_status(found, self.statefulset.container["name"]) if found and self.statefulset else {}
+        """Return the status of a pod's etcd container, or an empty mapping if it is unavailable."""
+        document = self.pods.get(pod)
+        return container_status(document, self.statefulset.container["name"]) if document and self.statefulset else {}
 
-    def kubectl(self, *words: str) -> str:
-        """Return a command for the set's namespace that can be pasted."""
-        return shlex.join(["kubectl", "-n", self.namespace, *words])
+    def kubectl(self, *arguments: str) -> str:
+        """Return a shell-quoted kubectl command for the StatefulSet's namespace."""
+        return shlex.join(["kubectl", "-n", self.namespace, *arguments])
 
     def named_in(self, advice: str, *, pod: str, serving: str) -> str:
-        """Return advice whose commands stood for any set (`platforms.Pods`) for this one. etcdctl runs in `serving`."""
+        """Fill in the NAMESPACE and POD placeholders in a hint.
+
+        `kubectl exec` commands use the pod `serving`, and all other commands use `pod`.
+        """
         advice = advice.replace("-n NAMESPACE exec POD", f"-n NAMESPACE exec {serving}")
         return re.sub(r"\bPOD\b", pod, advice.replace("-n NAMESPACE", f"-n {self.namespace}"))

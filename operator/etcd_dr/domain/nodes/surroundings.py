@@ -1,24 +1,16 @@
-"""What a snapshot expects of the world that it wakes up in, where today's differs, and what follows from that.
+"""Comparison of the environment recorded in a snapshot with the current environment.
 
-- A restored database is as old as its snapshot; nodes, keys and passwords are of today. Where they do not fit, etcd
-  serves and the cluster does not work: tokens are refused, nobody can log in, writes wait for a service that is gone.
-- `Expectations` are found while the plain file is at hand, and kept with the snapshot: public parts of keys, without
-  any secret, and small. Which file is which follows from the API server's flags where its manifest is among the
-  files, else from usual names.
-- A `Difference` is only what was seen to differ. What cannot be looked at is no difference, and no proof that all
-  fits.
-- A token holds while the API server that is asked accepts the key that signed it, and a certificate while its
-  authority is trusted. So public keys are compared, not files: another form, an additional key, and a renewed
-  certificate are no difference.
-- Another key has two readings, and both are said: the node was built anew (the old key is right), or the key was
-  changed on purpose (the new one is, and the old may have leaked). Nothing is changed by itself.
-- etcd keeps its users in the database, so a restored cluster asks for the passwords of the snapshot's day. Of a
-  client certificate nothing is claimed: etcd takes its common name for the user, and no password is asked for.
-- A node is there if anything that it is called, or any address of it, is one of today's. Where a machine of today
-  could not be looked at and is none that the snapshot knows, it may be any of them: then none is called gone. Nor is
-  any where none of them is one of today's: etcd may have machines of its own.
-- Only addresses of API servers are removed by a recovery. Nodes and webhooks that are gone are named, with the
-  commands.
+A restore reverts the database, but not the nodes, keys or configured passwords. If they no longer match, etcd runs but
+the cluster may reject tokens, logins or writes. Only observed differences are reported, so an empty result does not
+guarantee compatibility.
+
+- Public keys are compared instead of files. A new encoding, an additional key or a renewed certificate does not
+  invalidate existing tokens and certificates.
+- A changed key is never restored automatically. The node may have been reinstalled, or the key may have been rotated
+  because it leaked. The hints cover both cases.
+- etcd stores its users in the database, so a restore reverts their passwords. Certificate logins are not checked,
+  because etcd uses the common name as the user and requires no password.
+- A recovery removes only stale API server addresses. For missing nodes and webhooks, it prints commands.
 """
 
 from __future__ import annotations
@@ -46,7 +38,9 @@ from etcd_dr.domain.text import for_count, moment, plain
 from etcd_dr.hints import ShellCommand, hint
 
 _CONSEQUENCES = {
-    "front-proxy-ca": "aggregated APIs, such as the metrics API, reject requests from the API server until they load the new CA",
+    "front-proxy-ca": (
+        "aggregated APIs, such as the metrics API, reject requests from the API server until they load the new CA"
+    ),
     "etcd/ca": "etcd rejects members and clients whose certificates were signed by the old CA",
 }
 _OF_ANY_AUTHORITY = (
@@ -62,8 +56,10 @@ class Expectations(StoredRecord):
     users: KnownUsers | None = None
     """The users in etcd's own authentication. Also None if authentication is disabled."""
     left: KubernetesLeft | None = None
-    """Resources outside the database that might not exist at the time of a restore. Also None if etcd has no Kubernetes
-    data."""
+    """Resources outside the database that might not exist at the time of a restore.
+
+    Also None if etcd has no Kubernetes data.
+    """
     events: int | None = None
     """The number of keys that are Kubernetes events, which expire within hours."""
     content: ClusterContent | None = Field(default=None, exclude_if=lambda value: value is None)
@@ -71,47 +67,54 @@ class Expectations(StoredRecord):
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
 
     def with_news(self, found: Expectations) -> Expectations:
-        """Return these with what was found later; what was not looked at then stays."""
+        """Return a copy updated with the fields of `newer` that are not None."""
         return self.replace(**{name: value for name, value in vars(found).items() if value is not None})
 
 
 class Difference(StoredRecord):
-    """One thing that does not fit. Texts are as in findings: a lowercase summary, steps in full sentences."""
+    """A difference between a snapshot's environment and the current environment.
+
+    As in a finding, the summary starts in lowercase and the steps are complete sentences.
+    """
 
     code: str
-    """Stable, such as `login.changed`."""
+    """A stable identifier, such as `login.changed`."""
     summary: str
-    """What differs, between what, and what comes of it after the recovery."""
+    """A description of the difference and its effect after the recovery."""
     before: str = ""
-    """What a person can do about it before, with a command that can be pasted."""
+    """The steps that the user can take before the recovery, including commands."""
     after: str = ""
-    """What is done about it after the data is in place, and by whom."""
+    """The steps that the user or the recovery takes after the data is restored."""
     hinders: bool = True
-    """Whether the cluster does not work as before until something is done."""
+    """Whether the difference prevents normal operation until it is resolved."""
 
 
 def compare_node_files(
-    then: Sequence[NodeFiles], now: Sequence[NodeFiles], *, snapshot_id: str
+    recorded: Sequence[NodeFiles], current: Sequence[NodeFiles], *, snapshot_id: str
 ) -> Iterator[Difference]:
-    """Yield where nodes differ from a snapshot's, and from each other. `then` is empty where nothing is known of it."""
-    yield from _tokens(then, now, snapshot_id)
-    yield from _authorities(then, now)
-    yield from _flags(then, now)
+    """Yield differences in keys, CAs and flags between the snapshot and the current nodes, and among those nodes.
+
+    `recorded` is empty if the snapshot has no information about its nodes.
+    """
+    yield from _tokens(recorded, current, snapshot_id)
+    yield from _authorities(recorded, current)
+    yield from _flags(recorded, current)
 
 
-def compare_by_hand(expected: Expectations | None, unseen: Sequence[str], *, snapshot_id: str) -> tuple[str, ...]:
-    """Return what a person compares on nodes that could not be seen, where the snapshot knows keys; as full sentences."""
-    paths = sorted({file.path for node in (expected and expected.nodes) or () for file in node.token_keys})
-    if not paths or not unseen:
+def compare_by_hand(expected: Expectations | None, uninspected: Sequence[str], *, snapshot_id: str) -> tuple[str, ...]:
+    """Return hints for manually comparing the service account keys on nodes that could not be inspected."""
+    nodes = expected.nodes if expected is not None else None
+    paths = sorted({file.path for node in nodes or () for file in node.token_keys})
+    if not paths or not uninspected:
         return ()
-    told = (
-        f"Could not inspect {', '.join(unseen)}, so the service account keys ({', '.join(paths)}) were not checked. "
-        "They may not match the recovered data."
+    summary = (
+        f"Could not inspect {', '.join(uninspected)}, so the service account keys ({', '.join(paths)}) were not "
+        "checked. They may not match the recovered data."
     )
     fetch = f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"
     return (
         hint(
-            told,
+            summary,
             "If the keys differ, pods may get 401 errors. Download the snapshot's companion files and compare the "
             "keys:",
             ShellCommand(fetch),
@@ -119,22 +122,22 @@ def compare_by_hand(expected: Expectations | None, unseen: Sequence[str], *, sna
     )
 
 
-def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: str) -> Iterator[Difference]:
-    known = [node for node in now if node.accepted]
-    signed = frozenset().union(*(node.signing or node.accepted for node in then))
-    others = [node for node in known if signed and not signed & node.accepted]
-    if others:
-        same = [node for node in known if node not in others]
-        paths = _changed_paths(then, others)
+def _tokens(recorded: Sequence[NodeFiles], current: Sequence[NodeFiles], snapshot_id: str) -> Iterator[Difference]:
+    comparable = [node for node in current if node.accepted]
+    signing_keys = frozenset().union(*(node.signing or node.accepted for node in recorded))
+    changed = [node for node in comparable if signing_keys and not signing_keys & node.accepted]
+    if changed:
+        unchanged = [node for node in comparable if node not in changed]
+        paths = _changed_paths(recorded, changed)
         yield Difference(
             code="tokens.refused",
             summary=(
                 (
-                    f"the service account key on {_names(others)} ({', '.join(paths)}) has changed since the "
+                    f"the service account key on {_names(changed)} ({', '.join(paths)}) has changed since the "
                     "snapshot was taken. API servers with the new key reject the existing tokens of pods and "
                     "Secrets with HTTP 401"
                 )
-                + (f" (the key on {_names(same)} is unchanged)" if same else "")
+                + (f" (the key on {_names(unchanged)} is unchanged)" if unchanged else "")
             ),
             before=hint(
                 "If the node was reinstalled, restore the old key from the snapshot's companion files as part of "
@@ -153,21 +156,21 @@ def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: st
                 ShellCommand(f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"),
             ),
         )
-    for group in (others, [node for node in known if node not in others]):
+    for group in (changed, [node for node in comparable if node not in changed]):
         yield from _tokens_among(group)
 
 
 def _tokens_among(nodes: Sequence[NodeFiles]) -> Iterator[Difference]:
-    """Yield where one signs what another one, or itself, does not accept."""
+    """Yield a difference for the first node whose tokens are rejected by any of the nodes, including itself."""
     for signer in nodes:
         keys = signer.signing or signer.accepted
-        deaf = [node for node in nodes if not keys & node.accepted]
-        if deaf:
+        rejecting = [node for node in nodes if not keys & node.accepted]
+        if rejecting:
             path = next(file.path for file in signer.token_keys if set(file.keys) & keys)
             yield Difference(
                 code="tokens.nodes_differ",
-                summary=f"{signer.node} signs tokens with a key ({path}) that the API server on {_names(deaf)} does "
-                "not accept, so pods get 401 errors from that API server",
+                summary=f"{signer.node} signs tokens with a key ({path}) that the API server on {_names(rejecting)} "
+                "does not accept, so pods get 401 errors from that API server",
                 before=hint(
                     "Install the same service account key pair on all control-plane nodes. Copy it from the node "
                     "that signed the existing tokens. To compare the keys, run this command on each node:",
@@ -179,16 +182,16 @@ def _tokens_among(nodes: Sequence[NodeFiles]) -> Iterator[Difference]:
             return
 
 
-def _authorities(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterator[Difference]:
-    for path in sorted({file.path for node in (*then, *now) for file in node.authorities}):
-        trusted = frozenset().union(*(_trusted(node, path) for node in then))
-        known = [node for node in now if _trusted(node, path)]
-        others = [node for node in known if trusted and not trusted & _trusted(node, path)]
+def _authorities(recorded: Sequence[NodeFiles], current: Sequence[NodeFiles]) -> Iterator[Difference]:
+    for path in sorted({file.path for node in (*recorded, *current) for file in node.authorities}):
+        trusted = frozenset().union(*(_trusted(node, path) for node in recorded))
+        comparable = [node for node in current if _trusted(node, path)]
+        changed = [node for node in comparable if trusted and not trusted & _trusted(node, path)]
         consequence = next((text for name, text in _CONSEQUENCES.items() if f"/{name}." in path), _OF_ANY_AUTHORITY)
-        if others:
+        if changed:
             yield Difference(
                 code="authority.changed",
-                summary=f"the CA on {_names(others)} ({path}) has changed since the snapshot was taken, so "
+                summary=f"the CA on {_names(changed)} ({path}) has changed since the snapshot was taken, so "
                 f"{consequence}",
                 before=hint(
                     "If the node was reinstalled, create a plan that restores all of the snapshot's companion "
@@ -199,13 +202,13 @@ def _authorities(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterato
                 after="If you keep the new CA, use it to issue new certificates for the other nodes, or rejoin "
                 "those nodes. Then restart all workloads.",
             )
-        same = [node for node in known if node not in others]
-        for group in (others, same):
-            apart = [node for node in group[1:] if not _trusted(group[0], path) & _trusted(node, path)]
-            if apart:
+        unchanged = [node for node in comparable if node not in changed]
+        for group in (changed, unchanged):
+            mismatched = [node for node in group[1:] if not _trusted(group[0], path) & _trusted(node, path)]
+            if mismatched:
                 yield Difference(
                     code="authority.nodes_differ",
-                    summary=f"the CA in {path} on {group[0].node} differs from the CA on {_names(apart)}, so "
+                    summary=f"the CA in {path} on {group[0].node} differs from the CA on {_names(mismatched)}, so "
                     f"{consequence}",
                     before=hint(
                         "Install the same CA on all control-plane nodes. To compare the CAs, run this command on "
@@ -220,19 +223,20 @@ def _trusted(node: NodeFiles, path: str) -> frozenset[str]:
 
 
 def lacking_keys(node: str, path: str, names: Sequence[str], *, encrypted_last: bool, snapshot_id: str) -> Difference:
-    """Return what follows where a key file of today lacks keys, such as `aescbc key1`, that the snapshot's had.
+    """Return the difference for an EncryptionConfiguration that lacks some of the snapshot's keys.
 
-    `encrypted_last`: the one with which new objects were encrypted then is among them, so it is needed for certain.
+    `names` are the missing keys, such as `aescbc key1`. `includes_write_key` is true if one of them was encrypting new
+    objects when the snapshot was taken, in which case it is definitely required.
     """
     keys = f"the snapshot's encryption {for_count(len(names), 'key', 'keys')} {', '.join(names)}"
-    closed = (
+    unreadable = (
         "Secrets and other encrypted objects"
         if encrypted_last
         else f"any objects that are still encrypted with {for_count(len(names), 'that key', 'those keys')}"
     )
     return Difference(
         code="encryption.keys_missing",
-        summary=f"{path} on {node} is missing {keys}, so {closed} cannot be read after the recovery",
+        summary=f"{path} on {node} is missing {keys}, so {unreadable} cannot be read after the recovery",
         before=hint(
             "On each control-plane node, add the missing keys after the existing keys in the file. Do not remove "
             "any keys. To download the old file, run:",
@@ -243,78 +247,93 @@ def lacking_keys(node: str, path: str, names: Sequence[str], *, encrypted_last: 
     )
 
 
-def _flags(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterator[Difference]:
-    """Yield the first flag of each kind that does not fit what the database has."""
-    before = next((node.flags for node in then if node.flags), None)
-    if before is None:
+def _flags(recorded: Sequence[NodeFiles], current: Sequence[NodeFiles]) -> Iterator[Difference]:
+    """Yield a difference for each incompatible API server flag. Only the first affected node is reported."""
+    old_flags = next((node.flags for node in recorded if node.flags), None)
+    if old_flags is None:
         return
-    seen: set[str] = set()
-    for node in now:
-        for flag, consequence in _changed_flags(before, node.flags) if node.flags else ():
-            if flag in seen:
+    reported: set[str] = set()
+    for node in current:
+        if not node.flags:
+            continue
+        for flag, consequence in _changed_flags(old_flags, node.flags):
+            if flag in reported:
                 continue
-            seen.add(flag)
-            was, now_is = (" and ".join(flags.get(flag, ())) or "not set" for flags in (before, node.flags))
-            again = " ".join(f"--{flag}={value}" for value in before.get(flag, ()))
+            reported.add(flag)
+
+            old_value = " and ".join(old_flags.get(flag, ())) or "not set"
+            new_value = " and ".join(node.flags.get(flag, ())) or "not set"
+            old_arguments = " ".join(f"--{flag}={value}" for value in old_flags.get(flag, ()))
+            if old_arguments:
+                advice = f"If this change was not intended, set {old_arguments} for kube-apiserver on each node."
+            else:
+                advice = f"If this change was not intended, remove --{flag} from kube-apiserver on each node."
             yield Difference(
                 code=f"apiserver.{flag.replace('-', '_')}",
-                summary=f"the kube-apiserver flag --{flag} on {node.node} has changed since the snapshot (was {was}, "
-                f"now {now_is}), so {consequence}",
-                before=f"If this change was not intended, set {again} for kube-apiserver on each node."
-                if again
-                else f"If this change was not intended, remove --{flag} from kube-apiserver on each node.",
+                summary=f"the kube-apiserver flag --{flag} on {node.node} has changed since the snapshot "
+                f"(was {old_value}, now {new_value}), so {consequence}",
+                before=advice,
             )
 
 
 def _changed_flags(
-    then: Mapping[str, tuple[str, ...]], now: Mapping[str, tuple[str, ...]]
+    recorded: Mapping[str, tuple[str, ...]], current: Mapping[str, tuple[str, ...]]
 ) -> Iterator[tuple[str, str]]:
-    """Yield each flag that does not fit, with what comes of it.
+    """Yield (flag, consequence) for each API server flag that is incompatible with the snapshot.
 
-    The first issuer signs, all are accepted; without audiences of its own, an API server takes its issuers for them
-    (kube-apiserver, --service-account-issuer, --api-audiences).
+    kube-apiserver issues tokens with the first --service-account-issuer and accepts all listed issuers. --api-audiences
+    defaults to the issuers.
     """
-    issuers = then.get("service-account-issuer", ())
-    accepted = now.get("service-account-issuer", ())
+    issuers = recorded.get("service-account-issuer", ())
+    accepted = current.get("service-account-issuer", ())
     if issuers and accepted and issuers[0] not in accepted:
         yield "service-account-issuer", "existing tokens are rejected (401)"
     elif issuers and accepted:
-        was, is_now = (
-            _listed(flags.get("api-audiences", ())) or {*flags["service-account-issuer"]} for flags in (then, now)
-        )
-        if not was & is_now:
+        old_audiences = _listed(recorded.get("api-audiences", ())) or set(issuers)
+        new_audiences = _listed(current.get("api-audiences", ())) or set(accepted)
+        if not old_audiences & new_audiences:
             yield "api-audiences", "existing tokens are rejected (401)"
-    if _prefix(then) != _prefix(now):
+    if _prefix(recorded) != _prefix(current):
         yield "etcd-prefix", "the API server cannot find any of the restored objects"
-    if ENCRYPTS in then and ENCRYPTS not in now:
+    if ENCRYPTS in recorded and ENCRYPTS not in current:
         yield ENCRYPTS, "the API server cannot read encrypted objects, such as Secrets"
-    if not _contains(now.get("service-cluster-ip-range", ()), then.get("service-cluster-ip-range", ())):
+    if not _contains(current.get("service-cluster-ip-range", ()), recorded.get("service-cluster-ip-range", ())):
         yield "service-cluster-ip-range", "restored Services have IP addresses outside the current Service IP range"
 
 
-def _listed(said: Sequence[str]) -> set[str]:
-    return {each for values in said for each in values.split(",") if each}
+def _listed(flag_values: Sequence[str]) -> set[str]:
+    return {item for values in flag_values for item in values.split(",") if item}
 
 
 def _prefix(flags: Mapping[str, tuple[str, ...]]) -> str:
     return (flags.get("etcd-prefix") or ("registry",))[-1].strip("/")
 
 
-def _contains(now: Sequence[str], then: Sequence[str]) -> bool:
-    """Whether each range of then lies in one of now; also where one of them is not said, or is none."""
+def _contains(current: Sequence[str], recorded: Sequence[str]) -> bool:
+    """Return whether the current IP ranges cover all recorded ranges.
+
+    Also returns True if either list is empty or invalid.
+    """
     try:
-        ranges, before = ([ip_network(each, strict=False) for each in _listed(said)] for said in (now, then))
+        new_ranges = [ip_network(cidr, strict=False) for cidr in _listed(current)]
+        old_ranges = [ip_network(cidr, strict=False) for cidr in _listed(recorded)]
     except ValueError:
         return True
-    inside = (any(old.version == new.version and old.subnet_of(new) for new in ranges) for old in before)  # type: ignore[arg-type]
-    return not ranges or all(inside)
+    return not new_ranges or all(
+        any(old.version == new.version and old.subnet_of(new) for new in new_ranges)  # type: ignore[arg-type]
+        for old in old_ranges
+    )
 
 
-def _changed_paths(then: Sequence[NodeFiles], nodes: Sequence[NodeFiles]) -> list[str]:
-    """Return the files with keys for service accounts whose keys are others now."""
-    kept = {file.path: set(file.keys) for node in then for file in node.token_keys}
-    own = {file.path for node in nodes for file in node.token_keys if not kept.get(file.path, set()) & set(file.keys)}
-    return sorted(own & kept.keys()) or sorted(kept)
+def _changed_paths(recorded: Sequence[NodeFiles], nodes: Sequence[NodeFiles]) -> list[str]:
+    """Return the paths of the service account keys that changed, falling back to all recorded key paths."""
+    old_keys = {file.path: set(file.keys) for node in recorded for file in node.token_keys}
+    changed = set()
+    for node in nodes:
+        for file in node.token_keys:
+            if old_keys.get(file.path, set()).isdisjoint(file.keys):
+                changed.add(file.path)
+    return sorted(changed & old_keys.keys()) or sorted(old_keys)
 
 
 def _names(nodes: Sequence[NodeFiles]) -> str:
@@ -323,31 +342,44 @@ def _names(nodes: Sequence[NodeFiles]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """A node of today: what it is called, and its addresses. `was_seen` False: there may be more of them."""
+    """The names and addresses of a current node. They may be incomplete if the node was not inspected."""
 
     called: frozenset[str]
     was_seen: bool
 
     def is_that(self, node: KeptNode) -> bool:
-        """Whether this is the machine of that node; a name counts with its domain and without it."""
-        said = {node.name, *node.addresses}
-        said |= {name.partition(".")[0] for name in said if not name.replace(".", "").isdigit()}
-        return bool(self.called & said)
+        """Return whether a Kubernetes node has a name or address of this machine, with or without its domain."""
+        node_names = {node.name, *node.addresses}
+        node_names |= {name.partition(".")[0] for name in node_names if not name.replace(".", "").isdigit()}
+        return bool(self.called & node_names)
 
 
-def gone_nodes(left: KubernetesLeft, machines: Sequence[Machine]) -> tuple[KeptNode, ...]:
-    """Return the nodes of the control plane that are none of today's machines."""
-    gone = tuple(node for node in left.nodes if not any(machine.is_that(node) for machine in machines))
-    strangers = [m for m in machines if not m.was_seen and not any(m.is_that(node) for node in left.nodes)]
-    return () if strangers or len(gone) == len(left.nodes) else gone
+def gone_nodes(resources: KubernetesLeft, machines: Sequence[Machine]) -> tuple[KeptNode, ...]:
+    """Return the snapshot's control-plane nodes that match no current machine.
+
+    The result is empty if an uninspected machine matches no node, because it could be any of them. It is also empty if
+    no node matches at all, because etcd may run on dedicated machines.
+    """
+    missing = tuple(node for node in resources.nodes if not any(machine.is_that(node) for machine in machines))
+    unidentified = [
+        machine
+        for machine in machines
+        if not machine.was_seen and not any(machine.is_that(node) for node in resources.nodes)
+    ]
+    return () if unidentified or len(missing) == len(resources.nodes) else missing
 
 
-def compare_left(left: KubernetesLeft, machines: Sequence[Machine], *, removes_addresses: bool) -> Iterator[Difference]:
-    """Yield what is in the snapshot and gone. `removes_addresses`: a recovery here does so."""
-    if left.addresses:
-        yield _old_addresses(left.addresses, removes_addresses=removes_addresses)
-    if gone := gone_nodes(left, machines):
-        names = [node.name for node in gone]
+def compare_left(
+    resources: KubernetesLeft, machines: Sequence[Machine], *, removes_addresses: bool
+) -> Iterator[Difference]:
+    """Yield differences for the stale API server addresses, nodes and webhooks in a snapshot.
+
+    `removes_addresses` is true if the recovery removes stale addresses automatically.
+    """
+    if resources.addresses:
+        yield _old_addresses(resources.addresses, removes_addresses=removes_addresses)
+    if missing := gone_nodes(resources, machines):
+        names = [node.name for node in missing]
         yield Difference(
             code="kubernetes.gone_nodes",
             summary="the snapshot lists control-plane nodes that are no longer part of the cluster: "
@@ -355,30 +387,35 @@ def compare_left(left: KubernetesLeft, machines: Sequence[Machine], *, removes_a
             after=hint("If these machines are permanently gone, delete their Node objects:", delete_nodes(names)),
             hinders=False,
         )
-    if left.webhooks:
-        yield closed_webhooks(left.webhooks)
+    if resources.webhooks:
+        yield closed_webhooks(resources.webhooks)
 
 
 def _old_addresses(keys: Sequence[str], *, removes_addresses: bool) -> Difference:
     addresses = ", ".join(map(address_of, keys))
     commands = [ShellCommand(f"etcdctl del {key}") for key in keys if address_of(key)]
+    if removes_addresses:
+        advice = "The recovery removes the stale addresses automatically before it starts an API server."
+    else:
+        advice = hint(
+            "Delete the stale API server addresses. A running API server registers its own address again within ten "
+            "seconds:",
+            *commands,
+        )
     return Difference(
         code="kubernetes.old_addresses",
         summary=f"the snapshot contains stale API server addresses that never expire ({addresses}), so some "
         "in-cluster requests may fail",
-        after="The recovery removes the stale addresses automatically before it starts an API server."
-        if removes_addresses
-        else hint(
-            "Delete the stale API server addresses. A running API server registers its own address again within ten "
-            "seconds:",
-            *commands,
-        ),
+        after=advice,
         hinders=not removes_addresses,
     )
 
 
 def closed_webhooks(webhooks: Sequence[ClosedWebhook]) -> Difference:
-    """Return what is said of webhooks that refuse everything. That is no worse than it was before the disaster."""
+    """Return the difference for unavailable admission webhooks that reject writes.
+
+    It is only informational, because the webhooks were already unavailable when the snapshot was taken.
+    """
     return Difference(
         code="kubernetes.closed_webhooks",
         summary=f"required admission webhooks are unavailable and block all matching writes: {webhook_words(webhooks)}",
@@ -392,7 +429,7 @@ def closed_webhooks(webhooks: Sequence[ClosedWebhook]) -> Difference:
 
 @dataclass(frozen=True, slots=True)
 class LoginInUse:
-    """How etcd is logged in to. `user` empty: without a name, so by certificate or not at all."""
+    """The configured etcd credentials. `user` is empty for certificate authentication and anonymous access."""
 
     user: str = ""
     has_certificate: bool = False
@@ -401,14 +438,17 @@ class LoginInUse:
 def compare_login(
     *, taken_at: datetime, asks_for_login: bool, users: KnownUsers | None, login: LoginInUse
 ) -> Iterator[Difference]:
-    """Yield where the login of today does not fit a snapshot of that time. `users` None: they were not looked at."""
-    then = moment(taken_at)
+    """Yield differences between the configured credentials and a snapshot's authentication settings.
+
+    `users` is None if the snapshot's users were not read.
+    """
+    snapshot_time = moment(taken_at)
     if not asks_for_login:
         if login.user:
             yield Difference(
                 code="login.off",
-                summary=f"etcd authentication is disabled in the snapshot taken at {then}, but the configuration "
-                f"specifies user {login.user}",
+                summary=f"etcd authentication is disabled in the snapshot taken at {snapshot_time}, but the "
+                f"configuration specifies user {login.user}",
                 after=hint(
                     "Restoring this snapshot leaves authentication disabled, so any client can read and write. If "
                     "the cluster used authentication before the recovery, enable authentication again:",
@@ -417,44 +457,49 @@ def compare_login(
                 hinders=False,
             )
         return
-    problem, way_out = closed_door(login, users)
+    problem, next_step = closed_door(login, users)
     if problem:
-        yield Difference(code="login.unknown", summary=f"{problem} (snapshot taken at {then})", before=way_out)
+        yield Difference(
+            code="login.unknown", summary=f"{problem} (snapshot taken at {snapshot_time})", before=next_step
+        )
         return
     if not login.user:
         return
     result = users.result if users is not None and users.login == login.user else ""
-    others = other_users(users, login.user) if users is not None else ""
-    if result == LoginResult.FITS and not others:
+    usernames = other_users(users, login.user) if users is not None else ""
+    if result == LoginResult.FITS and not usernames:
         return
     was_changed = result == LoginResult.CHANGED
-    told = f"the password of etcd user {login.user} was changed after the snapshot was taken at {then}"
+    summary = f"the password of etcd user {login.user} was changed after the snapshot was taken at {snapshot_time}"
     if not was_changed:
-        told = f"the restore reverts all etcd passwords to their values in the snapshot taken at {then}"
+        summary = f"the restore reverts all etcd passwords to their values in the snapshot taken at {snapshot_time}"
     yield Difference(
         code="login.changed" if was_changed else "login.of_then",
-        summary=told,
+        summary=summary,
         after=hint(
             f"User {login.user} keeps the password that is configured in etcd-dr. The recovery writes this password "
             "to the restored data before it stops any node.",
-            reset_passwords(others) if others else None,
+            reset_passwords(usernames) if usernames else None,
         ),
         hinders=False,
     )
 
 
 def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
-    """Return why nobody could log in to the restored cluster, and what to do; empty where that is not known to be so."""
+    """Return a (problem, hint) pair if the configured credentials cannot log in to the restored cluster.
+
+    Both strings are empty if no problem is detected.
+    """
     if login.has_certificate and not login.user:
         return "", ""
     names = ", ".join(map(plain, users.names)) if users is not None else ""
-    way_out = (
+    next_step = (
         f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Choose a new password, save "
         "it in a file, and set etcd.password_file to that file. You do not need the old password, because the "
         "recovery replaces it in the restored database."
     )
     if not login.user:
-        return "etcd authentication is enabled in the snapshot, but no user is configured", way_out
+        return "etcd authentication is enabled in the snapshot, but no user is configured", next_step
     if users is None:
         return "", ""
     is_known = login.user in users.names or users.count > len(users.names)
@@ -462,20 +507,22 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
         is_known = False
     if is_known:
         return "", ""
-    return f"in the snapshot, the configured etcd user {login.user} does not exist or has no password", way_out
+    return f"in the snapshot, the configured etcd user {login.user} does not exist or has no password", next_step
 
 
-def other_users(known: KnownUsers, login: str) -> str:
-    """Return the users that keep the passwords of the snapshot's day, for a sentence; empty: there are none."""
-    others = [plain(name) for name in known.names if name != login]
-    more = known.count - len(known.names)
-    return ", ".join([*others, *([f"{more} more"] if more else [])])
+def other_users(users: KnownUsers, login: str) -> str:
+    """Return a comma-separated list of the users other than `login`, whose passwords a restore reverts."""
+    names = [plain(name) for name in users.names if name != login]
+    more = users.count - len(users.names)
+    if more:
+        names.append(f"{more} more")
+    return ", ".join(names)
 
 
-def reset_passwords(others: str) -> str:
-    """Return the hint for those users after a recovery."""
+def reset_passwords(usernames: str) -> str:
+    """Return a hint for resetting the passwords that a restore reverts."""
     return hint(
-        f"The passwords of these etcd users revert to their values in the snapshot: {others}.",
+        f"The passwords of these etcd users revert to their values in the snapshot: {usernames}.",
         "After the recovery, reset each password that was changed after the snapshot was taken:",
         ShellCommand("etcdctl user passwd NAME"),
     )

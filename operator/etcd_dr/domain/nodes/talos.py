@@ -1,9 +1,10 @@
-"""A Talos node, as its machine API shows it: the answers (`TalosReport`), and the kinds of values that they have.
+"""The state of a Talos node as reported by its machine API.
 
-- Roles are the organizations of the client certificate; which call needs which is `ROLES_FOR` (Talos:
-  internal/pkg/rbac and the rules in machined's apid service).
-- A resource is named as Talos' own API names it: namespace, full type, id. Aliases are talosctl's and not the API's.
-- Another release may publish another shape, so resources are read with `mapping` and `items`.
+A client's roles are the organizations in its certificate. `ROLES_BY_CALL` lists the roles that permit each call (Talos:
+internal/pkg/rbac and the rules in machined's apid service).
+
+Resources are identified by namespace, full type and ID, because only talosctl supports aliases. Their schemas can vary
+between releases, so read them with `mapping_or_empty` and `items_or_empty`.
 """
 
 from __future__ import annotations
@@ -27,15 +28,18 @@ API_PORT = 50000
 EPHEMERAL = "EPHEMERAL"
 ETCD_VOLUME = "ETCD"
 RECOVERABLE_STATES = ("Preparing", "Failed", "Finished")
-"""Of its service etcd, with an empty data directory: it has not begun; found no cluster to join within 30 minutes;
-or never joined (Talos: internal/app/machined, etcd service)."""
+"""The states of the etcd service that allow a restore into an empty data directory.
+
+They mean, in order, that etcd has not started, found no cluster within 30 minutes, or never joined (Talos:
+internal/app/machined, etcd service).
+"""
 SETTLED_STAGES = ("booting", "running")
 _SETTLED_AFTER = timedelta(minutes=10)
 _TAG = re.compile(r"v?(\d{1,4})\.(\d{1,4})(?:\.(\d{1,4}))?", re.ASCII)
 
 
 class TalosRole(StrEnum):
-    """The least roles first."""
+    """Talos API roles, from least to most privileged."""
 
     ETCD_BACKUP = "os:etcd:backup"
     READER = "os:reader"
@@ -48,7 +52,7 @@ _OPERATOR = (TalosRole.OPERATOR, TalosRole.ADMIN)
 _READER = (TalosRole.READER, *_OPERATOR)
 ROLES_FOR: dict[str, tuple[TalosRole, ...]] = {
     "EtcdSnapshot": (TalosRole.ETCD_BACKUP, *_OPERATOR),
-    # Up to 1.9.5 and in 1.10.0 os:etcd:backup may not ask these three (siderolabs/talos#10821).
+    # Up to 1.9.5 and in 1.10.0, os:etcd:backup is denied these three calls (siderolabs/talos#10821).
     "EtcdStatus": (TalosRole.ETCD_BACKUP, *_READER),
     "EtcdMemberList": (TalosRole.ETCD_BACKUP, *_READER),
     "EtcdAlarmList": (TalosRole.ETCD_BACKUP, *_READER),
@@ -57,7 +61,13 @@ ROLES_FOR: dict[str, tuple[TalosRole, ...]] = {
     "Reboot": _OPERATOR,
     **dict.fromkeys(
         (
-            *("EtcdRecover", "Bootstrap", "Reset", "EtcdLeaveCluster", "EtcdRemoveMemberByID", "Copy", "Read"),
+            "EtcdRecover",
+            "Bootstrap",
+            "Reset",
+            "EtcdLeaveCluster",
+            "EtcdRemoveMemberByID",
+            "Copy",
+            "Read",
             "Kubeconfig",
         ),
         _ADMIN,
@@ -65,43 +75,47 @@ ROLES_FOR: dict[str, tuple[TalosRole, ...]] = {
 }
 
 
-def missing_role(call: str, own: Sequence[str], *, is_sensitive: bool = False) -> TalosRole:
-    """Return the least role that would let a refused call through; `is_sensitive` for an administrators' resource.
+def missing_role(call: str, granted_roles: Sequence[str], *, is_sensitive: bool = False) -> TalosRole:
+    """Return the least privileged role that would permit a denied call.
 
-    One that we have is not it: an older release asks for more than today's.
+    Roles that the client already has are skipped, because older Talos releases require higher roles. Set `is_sensitive`
+    for resources that only administrators can read.
     """
     roles = _ADMIN if is_sensitive else ROLES_FOR.get(call, _READER)
-    return next((role for role in roles if role not in own), TalosRole.ADMIN)
+    return next((role for role in roles if role not in granted_roles), TalosRole.ADMIN)
 
 
 @dataclass(frozen=True, slots=True)
 class TalosVersion:
-    """`tag` such as v1.13.2; `mode` metal, cloud or container."""
+    """A Talos release tag, such as `v1.13.2`, and the node's mode (`metal`, `cloud` or `container`)."""
 
     tag: str
     mode: str = ""
 
     @property
     def numbers(self) -> tuple[int, int, int] | None:
-        """Major, minor and patch; None for what is no release's tag."""
-        found = _TAG.match(self.tag)
-        return (int(found[1]), int(found[2]), int(found[3] or 0)) if found else None
+        """The (major, minor, patch) version, or None if the tag is not a release tag."""
+        match = _TAG.match(self.tag)
+        return (int(match[1]), int(match[2]), int(match[3] or 0)) if match else None
 
     @property
     def is_container(self) -> bool:
-        """Whether Talos runs in a container, as `talosctl cluster create` makes them with Docker."""
+        """Whether Talos runs in a container, as in a Docker cluster from `talosctl cluster create`."""
         return self.mode == "container"
 
     @property
     def restores_with_many_addresses(self) -> bool:
-        """Up to 1.9.6 and 1.10.4 a restore fails where etcd advertises several addresses (siderolabs/talos#11257)."""
+        """Whether this release can restore a member that advertises several addresses.
+
+        Releases up to 1.9.6 and 1.10.4 cannot (siderolabs/talos#11257).
+        """
         release = self.numbers
         return release is None or release >= (1, 10, 5) or (1, 9, 7) <= release < (1, 10, 0)
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceEvent:
-    """One line of a service's history, such as Waiting: `Waiting for service "cri" to be "up"`."""
+    """An entry in the event history of a Talos service."""
 
     state: str
     message: str
@@ -110,7 +124,10 @@ class ServiceEvent:
 
 @dataclass(frozen=True, slots=True)
 class ServiceReport:
-    """A service of the node. `is_healthy` is None while nothing is known; events are oldest first, 64 at most."""
+    """The status of a Talos service.
+
+    `is_healthy` is None if the health is unknown. `events` contains up to 64 events, oldest first.
+    """
 
     id: str
     state: str
@@ -124,27 +141,30 @@ class ServiceReport:
 
     @property
     def text(self) -> str:
-        """What its newest event says."""
+        """The message of the latest event, or an empty string if there are no events."""
         return self.newest.message if self.newest is not None else ""
 
     @property
     def crashes(self) -> tuple[str, ...]:
-        """How it ended by itself and was started again, oldest first; what lies before ten healthy minutes is over."""
-        found: list[str] = []
-        later: datetime | None = None
+        """The messages of recent crashes, oldest first.
+
+        A crash is ignored if the service was later healthy for more than ten minutes.
+        """
+        messages: list[str] = []
+        next_event_at: datetime | None = None
         for event in reversed(self.events):
-            lasted = later - event.at if later is not None and event.at is not None else timedelta()
-            if event.message.startswith("Health check successful") and lasted > _SETTLED_AFTER:
+            duration = next_event_at - event.at if next_event_at is not None and event.at is not None else timedelta()
+            if event.message.startswith("Health check successful") and duration > _SETTLED_AFTER:
                 break
             if "going to restart" in event.message:
-                found.append(event.message)
-            later = event.at
-        return tuple(reversed(found))
+                messages.append(event.message)
+            next_event_at = event.at
+        return tuple(reversed(messages))
 
 
 @dataclass(frozen=True, slots=True)
 class FileEntry:
-    """One row of a directory."""
+    """An entry in a directory listing."""
 
     name: str
     size_bytes: int
@@ -154,7 +174,7 @@ class FileEntry:
 
 @dataclass(frozen=True, slots=True)
 class MountUse:
-    """A file system's size and what is free, in bytes."""
+    """The total and available space of a mounted file system."""
 
     mounted_on: str
     size_bytes: int
@@ -163,7 +183,7 @@ class MountUse:
 
 @dataclass(frozen=True, slots=True)
 class ResourceKind:
-    """Namespace and full type. `is_sensitive`: only os:admin may read it."""
+    """The namespace and full type of a Talos resource. Sensitive resources require the os:admin role."""
 
     namespace: str
     type: str
@@ -172,7 +192,10 @@ class ResourceKind:
 
 @dataclass(frozen=True, slots=True)
 class TalosResource:
-    """A published resource. `spec` is its YAML, read; `body` is the first field of its binary form, as it came."""
+    """A resource read from the Talos API.
+
+    `spec` is the parsed YAML. `body` contains the raw bytes of the first field of the binary encoding.
+    """
 
     kind: ResourceKind
     id: str
@@ -195,12 +218,14 @@ VOLUME_STATUSES = ResourceKind("runtime", "VolumeStatuses.block.talos.dev")
 
 @dataclass(frozen=True, slots=True)
 class TalosReport:
-    """The answers of one node.
+    """The results of querying one Talos node.
 
-    `status`, `members` (its own view of them), `quorum_read` and `alarms` are etcd's, as a health round had them.
-    `data_directory` is what /var/lib/etcd holds; `etcd_volume` is the VolumeStatus of that directory. `clock` is how
-    far its clock is ahead of ours, give or take half the round trip. `kubernetes_authority` is the key identifier of
-    the authority that signed the certificate on port 6443. `machined_log` and `controllers_log` are Talos' own.
+    Do not rename the fields, because `doctor` reports failed queries by field name. Every field except `address` must
+    be a `ProbeResult`.
+
+    - `status`, `members`, `quorum_read` and `alarms` are the etcd member's responses to a health check.
+    - `data_directory` describes /var/lib/etcd, and `etcd_volume` is its VolumeStatus.
+    - `kubernetes_authority` is the key identifier of the CA that signed the certificate on port 6443.
     """
 
     address: str
@@ -237,9 +262,9 @@ class TalosReport:
 
     @property
     def answers(self) -> bool:
-        """Whether the node answered anything at all, a refusal for want of a role included."""
-        asked = (self.version, self.status, self.services)
-        return any(a.is_known or a.failure_code in ("etcd.denied", "etcd") for a in asked)
+        """Whether the node responded to any query, even if it denied access."""
+        results = (self.version, self.status, self.services)
+        return any(result.is_known or result.failure_code in ("etcd.denied", "etcd") for result in results)
 
     @property
     def is_worker(self) -> bool:
@@ -247,47 +272,50 @@ class TalosReport:
 
     @property
     def has_data(self) -> bool | None:
-        """Whether anything lies in its data directory; None where that is not known."""
+        """Whether the data directory contains etcd data, or None if unknown."""
         return None if self.data_directory.value is None else not self.data_directory.value.is_empty
 
     @property
     def wipe_labels(self) -> tuple[str, ...]:
-        """The partitions that a wipe of its etcd takes: EPHEMERAL, and from 1.14 ETCD where it is one of its own."""
-        is_own = mapping(self.etcd_volume.value).get("type") == "partition"
-        return (EPHEMERAL, ETCD_VOLUME) if is_own else (EPHEMERAL,)
+        """The labels of the partitions to wipe in order to delete etcd's data.
+
+        Since Talos 1.14, etcd can have a dedicated partition in addition to EPHEMERAL.
+        """
+        is_dedicated = mapping(self.etcd_volume.value).get("type") == "partition"
+        return (EPHEMERAL, ETCD_VOLUME) if is_dedicated else (EPHEMERAL,)
 
     @property
     def has_etcd_volume(self) -> bool:
-        """Whether /var/lib/etcd is a partition of its own."""
+        """Whether /var/lib/etcd is a dedicated partition."""
         return ETCD_VOLUME in self.wipe_labels
 
     def mount(self, place: str) -> MountUse | None:
-        """Return the file system that is mounted there; None where it was not seen."""
+        """Return the usage of the file system at a mount point, or None if unknown."""
         return next((mount for mount in self.mounts.value or () if mount.mounted_on == place), None)
 
     @property
     def release(self) -> TalosVersion:
-        """Its version, or one that tells nothing."""
+        """The Talos version. Its tag is empty if the version is unknown."""
         return self.version.value or TalosVersion("")
 
     @property
     def stage(self) -> str:
-        """What the machine does: booting, running, upgrading; empty where it does not tell."""
+        """The machine stage, such as `booting`, `running` or `upgrading`. Empty if unknown."""
         return str(mapping(self.machine_status.value).get("stage") or "")
 
     @property
     def etcd(self) -> ServiceReport:
-        """Its service etcd, or one without a state."""
+        """The status of the etcd service. Its state is empty if the node did not report the service."""
         return self.service("etcd") or ServiceReport("etcd", state="")
 
     @property
     def listed_ids(self) -> tuple[int, ...]:
-        """The members in its own list; empty where it does not tell."""
+        """The sorted IDs in this node's member list. Empty if the list is unavailable."""
         return tuple(sorted(member.id for member in self.members.value or ()))
 
     @property
     def launch(self) -> Launch | None:
-        """How Talos starts etcd there; None where it does not tell."""
+        """The node's etcd startup configuration, or None if its EtcdSpec is missing or incomplete."""
         name = mapping(self.etcd_spec.value).get("name")
         hosts = self.advertised_addresses
         if not name or not hosts:
@@ -302,48 +330,52 @@ class TalosReport:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """Why questions were not answered, each reason once."""
-        answers = (getattr(self, question.name) for question in fields(self) if question.name != "address")
-        failures = (answer.failure.message for answer in answers if answer.failure is not None)
+        """The distinct error messages of the failed queries."""
+        results = (getattr(self, probe.name) for probe in fields(self) if probe.name != "address")
+        failures = (result.failure.message for result in results if result.failure is not None)
         return tuple(dict.fromkeys(failures))
 
     def service(self, name: str) -> ServiceReport | None:
-        return next((s for s in self.services.value or () if s.id == name), None)
+        return next((service for service in self.services.value or () if service.id == name), None)
 
     @property
     def advertised_addresses(self) -> tuple[str, ...]:
-        """The addresses under which its etcd is advertised."""
         return tuple(map(str, items(mapping(self.etcd_spec.value).get("advertisedAddresses"))))
 
 
 def is_time_synced(status: object) -> bool | None:
-    """Whether a bootstrap would take the node's clock for right, by its TimeStatus; None where it does not tell."""
-    told = mapping(status)
-    synced = told.get("synced")
-    return True if told.get("syncDisabled") else synced if isinstance(synced, bool) else None
+    """Return whether a node's TimeStatus allows a bootstrap, or None if unknown.
+
+    A node with time synchronization disabled counts as synchronized.
+    """
+    time_status = mapping(status)
+    if time_status.get("syncDisabled"):
+        return True
+    synced = time_status.get("synced")
+    return synced if isinstance(synced, bool) else None
 
 
 def etcd_quota_bytes(spec: object) -> int:
-    """Return the quota of the database from a node's EtcdSpec; etcd's default (2 GiB) where it says none."""
+    """Return the database quota in a node's EtcdSpec, or etcd's default of 2 GiB if it is not set."""
     value = _extra_argument(spec, "quota-backend-bytes")
     return int(value) if value.isdigit() and int(value) else DEFAULT_QUOTA_BYTES
 
 
 def forces_new_cluster(spec: object) -> bool:
-    """Whether a node's EtcdSpec starts etcd with --force-new-cluster: Talos hands it over like any other argument."""
+    """Return whether a node's EtcdSpec sets --force-new-cluster, which Talos passes to etcd like any other flag."""
     return _extra_argument(spec, "force-new-cluster").lower() in ("1", "t", "true")
 
 
 def started_with(spec: object) -> tuple[str, ...]:
-    """Return the arguments that cluster.etcd.extraArgs gives to etcd, from a node's EtcdSpec."""
+    """Return the cluster.etcd.extraArgs in a node's EtcdSpec as command-line flags."""
     names = mapping(mapping(spec).get("extraArgs"))
-    return tuple(f"--{name}={said}" for name in names if (said := _extra_argument(spec, name)))
+    return tuple(f"--{name}={value}" for name in names if (value := _extra_argument(spec, name)))
 
 
 def _extra_argument(spec: object, name: str) -> str:
-    """Return what cluster.etcd.extraArgs gives for one argument, empty: nothing.
+    """Return the value of an argument in cluster.etcd.extraArgs, or an empty string if it is not set.
 
-    An argument may have several values since 1.13 (`{values: [...]}`), and the last one counts.
+    Since Talos 1.13, an argument can have several values (`{values: [...]}`). The last value takes precedence.
     """
     value = mapping(mapping(spec).get("extraArgs")).get(name)
     if isinstance(value, dict):
@@ -354,10 +386,10 @@ def _extra_argument(spec: object, name: str) -> str:
 
 
 def mapping(value: object) -> Mapping[str, Any]:
-    """Return a mapping that a node published, empty where it is none: another release may publish another shape."""
+    """Return `value` if it is a dictionary, or an empty dictionary otherwise."""
     return value if isinstance(value, dict) else {}
 
 
 def items(value: object) -> tuple[Any, ...]:
-    """Return a list that a node published, empty where it is none."""
+    """Return `value` as a tuple if it is a list, or an empty tuple otherwise."""
     return tuple(value) if isinstance(value, list) else ()
