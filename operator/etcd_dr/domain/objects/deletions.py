@@ -1,12 +1,13 @@
-"""Which objects were deleted in the last minutes, when, and from which revision their last good state is.
+"""Finds recently deleted Kubernetes objects and the revisions to restore them from.
 
-- etcd keeps every version since its last compaction, which the API server asks for every five minutes; so five to ten
-  minutes can be undone without any snapshot.
-- A deletion begins with the version that got a deletionTimestamp, or else with the deletion itself. The state before it
-  is that of one revision earlier.
-- What went with its namespace, or with its definition, is taken from before *their* deletion began: controllers write
-  to objects that are about to go.
-- etcd has no clock. Leases are renewed every few seconds and say when, so the ones beside a revision give its time.
+etcd keeps every key version since the last compaction, which the API server requests every five minutes. Deletions from
+the last five to ten minutes can therefore be undone without a snapshot.
+
+A deletion starts at the revision that sets `deletionTimestamp` or, if it is never set, at the revision that removes the
+key. The object is restored from the preceding revision.
+
+etcd does not record timestamps. The time of a revision is estimated from nearby writes, mainly to Lease objects, which
+record a renewal time every few seconds.
 """
 
 from __future__ import annotations
@@ -34,24 +35,28 @@ from etcd_dr.domain.objects.stored import (
 
 _RENEWED = Step(4, "renewTime")
 NOISE = frozenset({"events", "leases", "endpointslices", "tokenreviews"})
-"""Collections that come and go by themselves all the time."""
+"""Resource types that are constantly created and deleted in normal operation."""
 BY_THEMSELVES = NOISE | {"pods", "replicasets", "controllerrevisions", "jobs", "endpoints"}
-"""What controllers make and remove all day: hardly ever the deletion that somebody looks for."""
+"""Resource types that controllers delete routinely, so users rarely need to restore them."""
 DEFINITIONS = "customresourcedefinitions"
 _KEYS_REMEMBERED = 20_000
 _Told = tuple[int, datetime, bool]
-"""A revision, the moment that it tells, and whether that may be an old one."""
+"""A revision, a timestamp read from the object written at that revision, and whether the timestamp may be stale."""
 _TIMED_DELETIONS = ("namespaces", DEFINITIONS, "persistentvolumeclaims")
-"""Their deletionTimestamp is when that was asked for. A pod's is when it must be over."""
+"""Resource types whose `deletionTimestamp` is the time of the request. On a pod, that field is a future deadline."""
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectDeletion:
-    """One object that is gone, or whose deletion goes on. `begun` is the revision at which that began.
+    """The deletion of one object, either completed or in progress.
 
-    `before` is the last revision whose state is good. `at`: about when it went, None: nothing tells. `went_with` names the
-    namespace or definition that took it along. `is_back`: something of that name is there again. `ended` is the revision at
-    which it was gone; 0: it is still there.
+    Attributes:
+    - `start_revision`: The revision at which the deletion started.
+    - `last_good_revision`: The revision to restore the object from.
+    - `at`: The approximate time of the deletion, or None if it is unknown.
+    - `deleted_with`: The namespace or CRD whose deletion cascaded to the object, if any.
+    - `is_recreated`: Whether an object with the same name was created afterward.
+    - `end_revision`: The revision at which the key was removed, or 0 if the object is still terminating.
     """
 
     key: bytes
@@ -66,17 +71,17 @@ class ObjectDeletion:
 
 @dataclass(frozen=True, slots=True)
 class RevisionTimes:
-    """When revisions were written, as far as Leases and new objects tell; both lists are in order."""
+    """Approximate write times of revisions, stored as two parallel lists in revision order."""
 
     revisions: Sequence[int] = ()
     moments: Sequence[datetime] = ()
 
     def covers(self, revision: int) -> bool:
-        """Whether a revision is not older than all that tells the time."""
+        """Return whether `revision` is at or after the oldest revision with a known time."""
         return bool(self.revisions) and revision >= self.revisions[0]
 
     def time_of(self, revision: int) -> datetime | None:
-        """Return when a revision was written, to some seconds; None: nothing tells."""
+        """Return when a revision was written, accurate to a few seconds, or None if no times are known."""
         if not self.revisions:
             return None
         return self.moments[min(bisect_left(self.revisions, revision), len(self.revisions) - 1)]
@@ -84,122 +89,132 @@ class RevisionTimes:
 
 @dataclass(frozen=True, slots=True)
 class Recent:
-    """What changed since the compaction: deletions by key, and the clock."""
+    """The object deletions and revision times found in the history since the last compaction."""
 
     deletions: Mapping[bytes, ObjectDeletion]
     clock: RevisionTimes
 
 
 def recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = ANY_PREFIX) -> Recent:
-    """Return what was deleted and is not there now, among the objects of these keys. `changes` come newest first."""
-    lives: dict[bytes, ObjectDeletion] = {}
-    over: set[bytes] = set()
-    times: list[_Told] = []
-    place_of = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
+    """Find the most recent deletion of each object. `changes` must be ordered newest first."""
+    candidates: dict[bytes, ObjectDeletion] = {}
+    finished_keys: set[bytes] = set()
+    samples: list[_Told] = []
+    parse_key = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
     for change in changes:
         key = change.key
-        if (place := place_of(key)) is None:
+        if (parsed_key := parse_key(key)) is None:
             continue
-        times += _told_by(change, place)
-        if place.own_resource not in NOISE and key not in over:
-            known = lives.get(key) or ObjectDeletion(key, 0, 0)
-            lives[key] = life = _with_earlier(known, change)
-            if life is known and life.begun:
-                over.add(key)
-    clock = _clock(reversed(times))
-    found = {
-        key: replace(life, before=life.begun - 1, at=clock.time_of(life.begun))
-        for key, life in lives.items()
-        if life.begun
+        samples += _told_by(change, parsed_key)
+        if parsed_key.own_resource not in NOISE and key not in finished_keys:
+            previous = candidates.get(key) or ObjectDeletion(key, 0, 0)
+            candidates[key] = deletion = _with_earlier(previous, change)
+            if deletion is previous and deletion.begun:
+                finished_keys.add(key)
+    clock = _clock(reversed(samples))
+    deletions = {
+        key: replace(deletion, before=deletion.begun - 1, at=clock.time_of(deletion.begun))
+        for key, deletion in candidates.items()
+        if deletion.begun
     }
-    return Recent(_gone_together(found, keys), clock)
+    return Recent(_gone_together(deletions, keys), clock)
 
 
 def revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys) -> RevisionTimes:
-    """Return the clock of `recent_deletions` alone, which takes no memory for each key."""
-    place_of = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
-    times = [told for each in changes if (place := place_of(each.key)) for told in _told_by(each, place)]
-    return _clock(reversed(times))
+    """Estimate revision times like `find_recent_deletions`, but save memory by not tracking deletions."""
+    parse_key = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
+    samples = [
+        sample for change in changes if (parsed_key := parse_key(change.key)) for sample in _told_by(change, parsed_key)
+    ]
+    return _clock(reversed(samples))
 
 
-def _with_earlier(life: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
-    """Return the last life of a key that has ended or is about to, with the version before those that were read already.
+def _with_earlier(deletion: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
+    """Update a key's most recent deletion with the next older version of that key.
 
-    `begun` 0: no end was met yet. What comes back as it was had begun earlier: the rest is another life.
+    A `start_revision` of 0 means that no deletion has been found yet. If a deletion has been found and `change`
+    predates it, the same instance is returned, and the caller can skip older versions.
     """
     value = change.value or b""
-    found = read_object(change.key, value) if may_be_going(value) else None
-    is_going = found is not None and found.is_going
-    if life.begun:
-        return replace(life, begun=change.revision) if is_going else life
-    if change.value is None or is_going:
-        ended = 0 if is_going else change.revision
-        return replace(life, begun=change.revision, is_going=is_going and not life.is_back, ended=ended)
-    return life if life.is_back else replace(life, is_back=True)
+    obj = read_object(change.key, value) if may_be_going(value) else None
+    is_terminating = obj is not None and obj.is_going
+    if deletion.begun:
+        return replace(deletion, begun=change.revision) if is_terminating else deletion
+    if change.value is None or is_terminating:
+        end_revision = 0 if is_terminating else change.revision
+        return replace(
+            deletion, begun=change.revision, is_going=is_terminating and not deletion.is_back, ended=end_revision
+        )
+    return deletion if deletion.is_back else replace(deletion, is_back=True)
 
 
-def _clock(times: Iterable[_Told]) -> RevisionTimes:
-    """Return the clock of revisions and moments in order.
+def _clock(samples: Iterable[_Told]) -> RevisionTimes:
+    """Build a time index from samples in revision order, discarding stale timestamps.
 
-    A namespace that hangs in its deletion is written again and again, and goes on saying when that was asked for.
+    A namespace that is stuck terminating is written repeatedly with its original `deletionTimestamp`.
     """
-    kept: list[tuple[int, datetime]] = []
-    for revision, moment, may_be_old in times:
-        if not may_be_old or not kept or moment >= kept[-1][1]:
-            kept.append((revision, moment))
-    return RevisionTimes([revision for revision, _ in kept], [moment for _, moment in kept])
+    accepted: list[tuple[int, datetime]] = []
+    for revision, timestamp, may_be_stale in samples:
+        if not may_be_stale or not accepted or timestamp >= accepted[-1][1]:
+            accepted.append((revision, timestamp))
+    return RevisionTimes([revision for revision, _ in accepted], [timestamp for _, timestamp in accepted])
 
 
-def _told_by(change: KeyVersion, place: KeyPlace) -> Iterator[_Told]:
-    if (moment := _time_in(change, place)) is not None:
-        yield change.revision, moment, change.version > 1 and place.own_resource in _TIMED_DELETIONS
+def _told_by(change: KeyVersion, parsed_key: KeyPlace) -> Iterator[_Told]:
+    if (timestamp := _time_in(change, parsed_key)) is not None:
+        yield change.revision, timestamp, change.version > 1 and parsed_key.own_resource in _TIMED_DELETIONS
 
 
-def _time_in(change: KeyVersion, place: KeyPlace) -> datetime | None:
-    """Return the time that a version tells of itself: a Lease was renewed, an object created, a namespace deleted."""
-    is_lease = place.own_resource == "leases"
-    if not is_lease and change.version != 1 and place.own_resource not in _TIMED_DELETIONS:
+def _time_in(change: KeyVersion, parsed_key: KeyPlace) -> datetime | None:
+    """Return the Lease renewal, creation or deletion time recorded in a key version, if any."""
+    is_lease = parsed_key.own_resource == "leases"
+    if not is_lease and change.version != 1 and parsed_key.own_resource not in _TIMED_DELETIONS:
         return None
-    found = read_object(change.key, change.value or b"")
-    if found is None:
+    obj = read_object(change.key, change.value or b"")
+    if obj is None:
         return None
     if is_lease:
-        return found.body.moment(SPEC, _RENEWED)
-    return (
-        found.body.moment(METADATA, DELETION) if found.is_going else found.created_at if change.version == 1 else None
-    )
+        return obj.body.moment(SPEC, _RENEWED)
+    if obj.is_going:
+        return obj.body.moment(METADATA, DELETION)
+    return obj.created_at if change.version == 1 else None
 
 
 Holders = Mapping[tuple[str, str], ObjectDeletion]
-"""Deletions of namespaces and definitions, by resource and name."""
+"""Deletions of namespaces and CRDs, keyed by resource type and name."""
 
 
 def holders_among(deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys) -> Holders:
-    """Return those of what takes other objects along."""
+    """Return the deletions of namespaces and CRDs, which cascade to other objects."""
     return {
-        (place.own_resource, place.rest[-1]): deletion
+        (parsed_key.own_resource, parsed_key.rest[-1]): deletion
         for key, deletion in deletions.items()
-        if (place := keys.place_of(key)) is not None and place.own_resource in ("namespaces", DEFINITIONS)
+        if (parsed_key := keys.place_of(key)) is not None and parsed_key.own_resource in ("namespaces", DEFINITIONS)
     }
 
 
-def taken_along_by(place: KeyPlace, holders: Holders) -> Iterator[tuple[ObjectDeletion, str]]:
-    """Yield the deletions that an object goes with, each with its name: of its namespace, and of its definition."""
-    if len(place.rest) > 1 and (namespace := holders.get(("namespaces", place.rest[0]))) is not None:
-        yield namespace, f"namespace {place.rest[0]}"
-    if (definition := holders.get((DEFINITIONS, f"{place.resource}.{place.group}"))) is not None:
-        yield definition, "its definition"
+def taken_along_by(parsed_key: KeyPlace, parents: Holders) -> Iterator[tuple[ObjectDeletion, str]]:
+    """Yield the deletions of an object's namespace and CRD, each with a description for messages."""
+    if len(parsed_key.rest) > 1 and (namespace := parents.get(("namespaces", parsed_key.rest[0]))) is not None:
+        yield namespace, f"namespace {parsed_key.rest[0]}"
+    if (crd := parents.get((DEFINITIONS, f"{parsed_key.resource}.{parsed_key.group}"))) is not None:
+        yield crd, "its definition"
 
 
 def _gone_together(deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys) -> Mapping[bytes, ObjectDeletion]:
-    """Return the deletions; what went with a namespace or a definition has its state from before that went."""
-    together = dict(deletions)
-    holders = holders_among(deletions, keys)
+    """Move the restore revision of cascade-deleted objects to before the deletion of their namespace or CRD.
+
+    Later versions are unsuitable because controllers modify objects that are about to be deleted.
+    """
+    adjusted = dict(deletions)
+    parents = holders_among(deletions, keys)
     for key, deletion in deletions.items():
-        place = keys.place_of(key)
-        for holder, name in taken_along_by(place, holders) if place is not None else ():
-            # What was deleted after that was gone lay in another one of its name.
-            if holder.begun <= deletion.begun <= (holder.ended or deletion.begun):
-                before = min(together[key].before, holder.before)
-                together[key] = replace(deletion, before=before, went_with=name)
-    return together
+        parsed_key = keys.place_of(key)
+        if parsed_key is None:
+            continue
+        for parent, name in taken_along_by(parsed_key, parents):
+            # An object deleted after the parent was removed belonged to a new parent with the same name.
+            if parent.begun <= deletion.begun <= (parent.ended or deletion.begun):
+                before = min(adjusted[key].before, parent.before)
+                adjusted[key] = replace(deletion, before=before, went_with=name)
+    return adjusted

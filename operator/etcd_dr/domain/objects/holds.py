@@ -1,10 +1,11 @@
-"""What keeps a deleted object from going, or a new one from coming, with the safe way on.
+"""Explains why the deletion or creation of an object is blocked, and how to unblock it safely.
 
-- The cause comes first. A finalizer is often only its sign: an API without a server holds every namespace, and a pod
-  that still runs holds the claim of its disk.
-- To take a finalizer off by hand is advised only where it costs no data, and with what it leaves behind.
-- Texts of conditions are those of the namespace controller, the same from 1.20 to 1.37
-  (pkg/controller/namespace/deletion).
+The root cause is reported first, because a finalizer is often only a symptom. For example, an unavailable APIService
+blocks the deletion of every namespace, and a running pod blocks the deletion of its PVC. Removing a finalizer manually
+is suggested only if it loses no data, and always with a warning about the skipped cleanup.
+
+The parsed condition messages come from the namespace controller (pkg/controller/namespace/deletion). They are identical
+in Kubernetes 1.20 through 1.37.
 """
 
 from __future__ import annotations
@@ -75,19 +76,21 @@ _BY_ITSELF = {
         "running."
     ),
 }
-"""Finalizers of Kubernetes itself: what ends them. To force them costs data, or leaves things that cost money. One that ends with
-a slash stands for all of its prefix."""
+"""Hint templates for built-in finalizers. A key with a trailing slash matches all finalizers with that prefix.
+
+Removing these finalizers manually can lose data or leak billable resources.
+"""
 
 
 class Hold(NamedTuple):
-    """Why something stays; empty: nothing is known. `way_on` is a hint."""
+    """The reason why an object is blocked, and a hint for resolving it. Each is empty if unknown."""
 
     cause: str = ""
     way_on: str = ""
 
 
 def led_to(options: str, text: str) -> str:
-    """Return a hint with these options added to each kubectl command, so that it reaches the same API server."""
+    """Add connection options to each kubectl command in a hint, so that it targets the intended API server."""
     if not options:
         return text
     return hint(
@@ -101,48 +104,44 @@ def led_to(options: str, text: str) -> str:
 
 
 def way_past_webhook(message: str) -> str:
-    """Return what to do where a server could not ask a webhook, by what it says; empty: it says something else."""
-    found = _WEBHOOK.search(message)
-    return (
-        hint(
-            f"The webhook {found[1]} is not responding. Restore the service that provides it. If the service is "
-            "permanently gone, delete the webhook configuration. To find the configuration, run:",
-            ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations -o yaml"),
-        )
-        if found
-        else ""
+    """Return a hint if the API error message reports a failed webhook call, or an empty string otherwise."""
+    match = _WEBHOOK.search(message)
+    if not match:
+        return ""
+    return hint(
+        f"The webhook {match[1]} is not responding. Restore the service that provides it. If the service is "
+        "permanently gone, delete the webhook configuration. To find the configuration, run:",
+        ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations -o yaml"),
     )
 
 
 def what_holds(live: Mapping[str, Any], resource: Resource) -> Hold:
-    """Return what keeps an object that is being deleted."""
+    """Explain why a terminating object has not been removed yet."""
     metadata = live["metadata"]
     if (resource.group, resource.kind) == ("", "Namespace"):
-        told = {
-            str(each.get("type")): str(each.get("message") or "")
-            for each in (live.get("status") or {}).get("conditions") or ()
-            if each.get("status") == "True"
+        conditions = {
+            str(condition.get("type")): str(condition.get("message") or "")
+            for condition in (live.get("status") or {}).get("conditions") or ()
+            if condition.get("status") == "True"
         }
-        if told:
-            return _in_namespace(told, str(metadata["name"]))
-    held = metadata.get("finalizers") or ()
-    place = _Place(resource.label, str(metadata.get("namespace") or ""), str(metadata["name"]))
-    return Hold(
-        for_count(
-            len(held),
-            f"deletion is blocked by the finalizer {', '.join(held)}",
-            f"deletion is blocked by the finalizers {', '.join(held)}",
+        if conditions:
+            return _in_namespace(conditions, str(metadata["name"]))
+    finalizers = metadata.get("finalizers") or ()
+    target = _Place(resource.label, str(metadata.get("namespace") or ""), str(metadata["name"]))
+    cause = ""
+    if finalizers:
+        cause = for_count(
+            len(finalizers),
+            f"deletion is blocked by the finalizer {', '.join(finalizers)}",
+            f"deletion is blocked by the finalizers {', '.join(finalizers)}",
         )
-        if held
-        else "",
-        hint(*(_way_past(name, place, index=index) for index, name in enumerate(held))),
-    )
+    return Hold(cause, hint(*(_way_past(name, target, index=index) for index, name in enumerate(finalizers))))
 
 
-def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
+def _in_namespace(conditions: Mapping[str, str], name: str) -> Hold:
     causes = []
-    ways = []
-    if message := told.get(_DISCOVERY):
+    hints = []
+    if message := conditions.get(_DISCOVERY):
         services = [f"{version}.{group}" for group, version in dict.fromkeys(_API.findall(message))]
         if services:
             causes.append(
@@ -152,7 +151,7 @@ def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
                     f"APIServices {', '.join(services)} are unavailable, which blocks the deletion of all namespaces",
                 )
             )
-            ways.append(
+            hints.append(
                 hint(
                     "Restore the service that provides the API. If the service is permanently gone, delete the "
                     "APIService:",
@@ -161,17 +160,18 @@ def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
             )
         else:
             causes.append(message)
-    remaining = _REMAINING.findall(told.get(_CONTENT, ""))
-    finalizers = _FINALIZER.findall(told.get(_FINALIZERS, ""))
+
+    remaining = _REMAINING.findall(conditions.get(_CONTENT, ""))
+    finalizers = _FINALIZER.findall(conditions.get(_FINALIZERS, ""))
     if remaining:
-        held = f", blocked by {', '.join(f'{each} ({number})' for each, number in finalizers)}" if finalizers else ""
-        causes.append(
-            f"the namespace still contains {', '.join(f'{each} ({number})' for each, number in remaining)}{held}"
-        )
-        kinds = [each for each, _ in remaining]
-        ways += _ways_in_namespace(kinds, [each for each, _ in finalizers], name)
-    causes += [message for kind, message in told.items() if kind not in (_DISCOVERY, _CONTENT, _FINALIZERS)]
-    return Hold("; ".join(causes) or "; ".join(told.values()), hint(*ways))
+        resource_counts = ", ".join(f"{kind} ({count})" for kind, count in remaining)
+        finalizer_counts = ", ".join(f"{finalizer} ({count})" for finalizer, count in finalizers)
+        blocked_by = f", blocked by {finalizer_counts}" if finalizers else ""
+        causes.append(f"the namespace still contains {resource_counts}{blocked_by}")
+        kinds = [kind for kind, _ in remaining]
+        hints += _ways_in_namespace(kinds, [finalizer for finalizer, _ in finalizers], name)
+    causes += [message for kind, message in conditions.items() if kind not in (_DISCOVERY, _CONTENT, _FINALIZERS)]
+    return Hold("; ".join(causes) or "; ".join(conditions.values()), hint(*hints))
 
 
 def _ways_in_namespace(kinds: list[str], finalizers: list[str], namespace: str) -> Iterator[str]:
@@ -185,58 +185,63 @@ def _ways_in_namespace(kinds: list[str], finalizers: list[str], namespace: str) 
                 ShellCommand("kubectl delete node NODE"),
             )
         )
-    others = ",".join(each for each in kinds if each != "pods")
+    other_kinds = ",".join(kind for kind in kinds if kind != "pods")
     for finalizer in finalizers:
-        yield _way_past(finalizer, _Place(others or "pods", namespace))
+        yield _way_past(finalizer, _Place(other_kinds or "pods", namespace))
 
 
 class _Place(NamedTuple):
-    """Where what is held lies. `name` is empty where there are several."""
+    """The kubectl arguments that select the blocked objects. An empty `name` selects all objects of the type."""
 
     label: str
     namespace: str
     name: str = ""
 
     def __str__(self) -> str:
-        return " ".join(filter(None, (self.label, self.name, self.namespace and f"-n {self.namespace}")))
+        namespace_flag = f"-n {self.namespace}" if self.namespace else ""
+        return " ".join(filter(None, (self.label, self.name, namespace_flag)))
 
 
-def _way_past(finalizer: str, place: _Place, *, index: int = 0) -> str:
-    """Return what ends a finalizer; by hand only where no data hangs on it."""
-    known = finalizer if finalizer in _BY_ITSELF else f"{finalizer.partition('/')[0]}/"
-    if known in _BY_ITSELF:
-        return _BY_ITSELF[known].format(finalizer=finalizer, place=place, name=place.name or "NAME", retain=_RETAIN)
-    by_hand = hint(
+def _way_past(finalizer: str, target: _Place, *, index: int = 0) -> str:
+    """Return a hint for clearing a finalizer. Manual removal is never suggested for the known built-in finalizers."""
+    hint_key = finalizer if finalizer in _BY_ITSELF else f"{finalizer.partition('/')[0]}/"
+    if hint_key in _BY_ITSELF:
+        return _BY_ITSELF[hint_key].format(
+            finalizer=finalizer, place=target, name=target.name or "NAME", retain=_RETAIN
+        )
+    removal_hint = hint(
         "List the objects, then edit each one to remove the finalizer:",
-        ShellCommand(f"kubectl get {place}"),
-        ShellCommand(f"kubectl edit {place._replace(label='KIND/NAME')}"),
+        ShellCommand(f"kubectl get {target}"),
+        ShellCommand(f"kubectl edit {target._replace(label='KIND/NAME')}"),
     )
-    if place.name:  # a command that takes off this finalizer and no other, and none if another has its place by then
+    if target.name:
+        # The `test` operation makes the patch fail if a different finalizer has moved to this index.
         path = f"/metadata/finalizers/{index}"
         patch = [{"op": "test", "path": path, "value": finalizer}, {"op": "remove", "path": path}]
-        by_hand = hint(
+        removal_hint = hint(
             "To remove the finalizer, run:",
-            ShellCommand(f"kubectl patch {place} --type=json -p '{json.dumps(patch, separators=(',', ':'))}'"),
+            ShellCommand(f"kubectl patch {target} --type=json -p '{json.dumps(patch, separators=(',', ':'))}'"),
         )
     return hint(
         f"The finalizer {finalizer} is normally removed by its controller. Removing the finalizer manually skips the "
         "controller's cleanup. Remove it manually only if the controller is permanently gone.",
-        by_hand,
+        removal_hint,
     )
 
 
 def made_anew(
     *, claim: str, namespace: str, old_volume: str, new_volume: str, user: tuple[str, int] | None = None
 ) -> Hold:
-    """Return what to tell of a claim that was made again on a new disk, while its old volume is still there.
+    """Explain how to rebind a PVC that was recreated on a new volume while its original volume still exists.
 
-    `user` is the StatefulSet that it belongs to, with its number of pods. Which of the two disks counts only a person knows.
-    A volume whose claim has a name and no uid is kept for the next claim of that name, whoever makes it.
+    Only the user can decide which volume has the right data. The steps clear the UID in the original volume's
+    `claimRef`, which reserves the volume for the next PVC with that name. `stateful_set` is the name and replica count
+    of the StatefulSet that uses the PVC, if any.
     """
     name, replicas = user or ("NAME", 0)
     scale = f"kubectl scale statefulset {name} -n {namespace} --replicas"
     volumes = " ".join(filter(None, (old_volume, new_volume)))
-    new = f"the new volume {new_volume}" if new_volume else "a new volume"
+    new_volume_text = f"the new volume {new_volume}" if new_volume else "a new volume"
     steps = (
         ShellCommand(f"kubectl patch pv {volumes} {_RETAIN}"),
         ShellCommand(f"{scale}=0") if user else "Scale down the workload that uses the PVC, then run:",
@@ -248,12 +253,12 @@ def made_anew(
         if user
         else "Wait for the PVC's controller to recreate the PVC, then scale the workload up again.",
     )
-    aim = (
+    introduction = (
         f"The following steps bind the PVC to the original volume {old_volume} and keep both disks. Data on the new "
         "volume is kept, but the application can no longer access it. Run these commands in order:"
     )
     return Hold(
-        f"the PVC was recreated on {new}, which has none of the original data but may have newer data; the original "
-        f"data is still on volume {old_volume}",
-        hint(aim, *steps),
+        f"the PVC was recreated on {new_volume_text}, which has none of the original data but may have newer data; "
+        f"the original data is still on volume {old_volume}",
+        hint(introduction, *steps),
     )

@@ -1,11 +1,7 @@
-"""What a snapshot tells of the Kubernetes in it: how many objects it has of each kind, what has vanished since the one
-before, and what may be gone from the world when it wakes up.
+"""Counts the Kubernetes objects in a snapshot and detects losses since the previous snapshot.
 
-- Objects are counted by their keys, and one of each collection is read to know its kind. What controllers make and
-  remove by themselves is no loss.
-- Of what may be gone (`domain/left_behind.py`) a few collections tell. Their keys are known by the collection's name,
-  below any prefix; each cluster of an etcd has Services of its own.
-- What is encrypted is not judged: nobody is told that a webhook is closed because its Service could not be read.
+Objects are counted by key, and only one object per collection is decoded to determine its kind. Objects that
+controllers routinely create and delete are not reported as lost.
 """
 
 from __future__ import annotations
@@ -37,16 +33,20 @@ from etcd_dr.domain.protobuf import Malformed, message_of
 from etcd_dr.domain.usage import UsageTable
 
 _MADE_AGAIN = BY_THEMSELVES | {
-    *("nodes", "csinodes", "volumeattachments", "certificatesigningrequests", "csistoragecapacities"),
+    "nodes",
+    "csinodes",
+    "volumeattachments",
+    "certificatesigningrequests",
+    "csistoragecapacities",
 }
-"""Collections of Kubernetes' own whose size changes with the work of controllers."""
+"""Built-in resource types whose object counts fluctuate in normal operation."""
 _TOLD_APART = ("namespaces", "")
-"""`Vanished.is_gone` says so."""
+"""The resource and group of Namespace objects. Their deletion is reported through `NamespaceLoss.is_gone`."""
 _FOLDERS_WITHOUT_OBJECTS = 10_000
-"""After so many, what etcd holds is not Kubernetes'."""
+"""If this many key folders contain no object, the database is assumed not to belong to Kubernetes."""
 _NOTABLE_SHARE = 0.1
 _MOST_TRIED = 5
-"""So many values of a collection are read until one is an object."""
+"""The maximum number of values to try per collection when looking for a decodable object."""
 _ADDRESSES = b"/masterleases/"
 _NODES = b"/minions/"
 _WEBHOOKS = b"webhookconfigurations/"
@@ -54,7 +54,7 @@ _SERVICES = b"/services/specs/"
 _ENDPOINTS = b"/services/endpoints/"
 _SLICES = b"/endpointslices/"
 WORDS = (_ADDRESSES, _NODES, _WEBHOOKS, _SERVICES, _ENDPOINTS, _SLICES)
-"""What is in the keys that `find_left` is given."""
+"""Substrings that select the keys to pass to `find_stale_objects`."""
 _CONTROL_PLANE = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
 _LABELS_WITHIN = 16_384
 _LEASE = 6  # mvccpb.KeyValue
@@ -63,8 +63,10 @@ _SERVICE = Step(1, "service")
 
 
 class Collection(NamedTuple):
-    """All objects of one kind in one namespace; an empty `namespace`: of the whole cluster. `prefix` tells apart the clusters
-    that share an etcd."""
+    """Identifies all objects of one kind in one namespace.
+
+    `namespace` is empty for cluster-scoped objects. `prefix` distinguishes Kubernetes clusters that share one etcd.
+    """
 
     namespace: str
     resource: str
@@ -74,13 +76,14 @@ class Collection(NamedTuple):
 
     @property
     def place(self) -> tuple[str, str, str, str]:
-        """What stays the same when the objects become encrypted: then kind and group are a guess by the key, and the keys
-        of Kubernetes' own kinds name no group."""
+        """An identifier that does not change when encryption at rest is enabled.
+
+        The kind and group of an encrypted object are inferred from its etcd key, which omits built-in groups.
+        """
         return self.prefix, self.namespace, self.resource, "" if is_own_group(self.group) else self.group
 
     @property
     def is_made_again(self) -> bool:
-        """Whether its size changes with the work of controllers."""
         return self.resource in _MADE_AGAIN and is_own_group(self.group)
 
 
@@ -88,133 +91,140 @@ Counts = Mapping[Collection, int]
 
 
 def count_objects(live: Iterable[tuple[bytes, memoryview]]) -> Counts:
-    """Count objects by their keys, which are given with their records, as `count_folders` does."""
-    counted: Counter[Collection] = Counter()
-    for collection, number in count_folders(live):
-        counted[collection] += number
-    return counted
+    """Return the number of objects in each collection, given the live keys and their records."""
+    counts: Counter[Collection] = Counter()
+    for collection, count in count_folders(live):
+        counts[collection] += count
+    return counts
 
 
 def count_folders(
     live: Iterable[tuple[bytes, memoryview]], *, unread: Callable[[bytes], object] = lambda _: None
 ) -> Iterator[tuple[Collection, int]]:
-    """Yield the collection of each folder of keys, and how many objects are in it. One of each is read to know its kind.
+    """Yield the collection and object count of each folder, which is the part of a key before its last slash.
 
-    `unread` is given keys of objects that cannot be read: a folder of which that is so of all that were tried is not counted.
-    Nothing is counted where etcd serves something else than Kubernetes.
+    A folder is skipped if none of its sampled values can be decoded. `on_unreadable` is called with each sampled object
+    key that fails to decode. Nothing is yielded for a database that does not belong to Kubernetes.
     """
-    numbers: dict[bytes, int] = {}
+    counts: dict[bytes, int] = {}
     samples = PackedRows[tuple[bytes, str, str, str, str]]()
-    marks: list[bytes] = []
-    closed: dict[bytes, list[bytes]] = {}
+    marker_keys: list[bytes] = []
+    unreadable_keys: dict[bytes, list[bytes]] = {}
     for key, record in live:
         if key.endswith(MARKS) and is_mark(key, KeyVersion.parse(record).value or b""):
-            marks.append(key)
+            marker_keys.append(key)
         folder = key[: key.rfind(b"/")]
-        before = numbers.get(folder, 0)
-        numbers[folder] = before + 1
-        if before >= _MOST_TRIED or before > len(closed.get(folder, ())):  # else none before it could be read
+        previous_count = counts.get(folder, 0)
+        counts[folder] = previous_count + 1
+        has_sample = previous_count > len(unreadable_keys.get(folder, ()))
+        if previous_count >= _MOST_TRIED or has_sample:
             continue
-        if len(numbers) > _FOLDERS_WITHOUT_OBJECTS and not samples:
+        if len(counts) > _FOLDERS_WITHOUT_OBJECTS and not samples:
             return
-        if (found := read_object(key, KeyVersion.parse(record).value or b"")) is not None:
-            samples.append((key, found.namespace, found.kind, found.group, found.encrypted))
+        if (obj := read_object(key, KeyVersion.parse(record).value or b"")) is not None:
+            samples.append((key, obj.namespace, obj.kind, obj.group, obj.encrypted))
         else:
-            closed.setdefault(folder, []).append(key)
-    clusters = keys_of_each(prefixes_among(marks))
-    for key in chain.from_iterable(closed.values()):
-        if is_usual(key) or any(each.place_of(key) for each in clusters):
+            unreadable_keys.setdefault(folder, []).append(key)
+    clusters = keys_of_each(prefixes_among(marker_keys))
+    for key in chain.from_iterable(unreadable_keys.values()):
+        if is_usual(key) or any(cluster.place_of(key) for cluster in clusters):
             unread(key)
     for key, namespace, kind, group, encrypted in samples:
-        keys = next((each for each in clusters if each.place_of(key) is not None), ANY_PREFIX)
-        if (place := keys.place_of(key)) is None:  # no object after all
+        keys = next((cluster for cluster in clusters if cluster.place_of(key) is not None), ANY_PREFIX)
+        if (parsed_key := keys.place_of(key)) is None:  # not a Kubernetes object
             continue
         prefix = likely_prefix(key) if keys.prefix is None else keys.prefix
-        collection = Collection(namespace, place.resource, kind, group, prefix)
-        if encrypted:  # all that is known of it is told by its key, below the right prefix
-            found = sealed_object(place, encrypted)
-            collection = Collection(found.namespace, place.resource, found.kind, found.group, prefix)
-        yield collection, numbers.pop(key[: key.rfind(b"/")])
+        collection = Collection(namespace, parsed_key.resource, kind, group, prefix)
+        if encrypted:  # parse the key again now that the cluster's prefix is known
+            obj = sealed_object(parsed_key, encrypted)
+            collection = Collection(obj.namespace, parsed_key.resource, obj.kind, obj.group, prefix)
+        yield collection, counts.pop(key[: key.rfind(b"/")])
 
 
 @dataclass(frozen=True, slots=True)
 class Vanished:
-    """What one namespace has lost; an empty name: the whole cluster. `kinds`: how many fewer of each, most first."""
+    """The objects that disappeared from one namespace between two snapshots.
+
+    `namespace` is empty for cluster-scoped objects. `kinds` lists each kind with the number lost, largest first. The
+    field names are serialized as part of `LeaderStatus`, so they must not change.
+    """
 
     namespace: str
     kinds: tuple[tuple[str, int], ...]
     is_gone: bool = False
-    """Whether the namespace itself is gone."""
+    """Whether the namespace itself was deleted."""
     prefix: str = USUAL_PREFIX
-    """Of the cluster that it is in; an etcd may hold several."""
+    """The key prefix of the Kubernetes cluster, since several clusters can share one etcd."""
 
     @property
     def lost(self) -> int:
-        return sum(number for _, number in self.kinds)
+        return sum(count for _, count in self.kinds)
 
 
 def vanished(before: Counts, after: Counts) -> tuple[Vanished, ...]:
-    """Return which namespaces have fewer objects than before, the greatest loss first.
+    """Return the namespaces that have fewer objects than before, largest loss first.
 
-    What controllers make and remove by themselves is left out.
+    Resource types that controllers routinely create and delete are ignored.
     """
-    left: Counter[tuple[str, str, str, str]] = Counter()
-    for collection, number in after.items():
-        left[collection.place] += number
+    remaining: Counter[tuple[str, str, str, str]] = Counter()
+    for collection, count in after.items():
+        remaining[collection.place] += count
     lost: dict[tuple[str, str], Counter[tuple[str, str]]] = {}
-    for collection, number in before.items():
-        fewer = number - left[collection.place]
-        if fewer > 0 and not collection.is_made_again and collection.place[2:] != _TOLD_APART:
-            place = collection.prefix, collection.namespace
-            lost.setdefault(place, Counter())[collection.kind, collection.group] += fewer
-    alive = {(collection.prefix, collection.namespace) for collection in after}
+    for collection, count in before.items():
+        decrease = count - remaining[collection.place]
+        if decrease > 0 and not collection.is_made_again and collection.place[2:] != _TOLD_APART:
+            namespace_key = collection.prefix, collection.namespace
+            lost.setdefault(namespace_key, Counter())[collection.kind, collection.group] += decrease
+    existing_namespaces = {(collection.prefix, collection.namespace) for collection in after}
     rows = [
-        Vanished(name, _named(kinds), bool(name) and (prefix, name) not in alive, prefix)
+        Vanished(name, _named(kinds), bool(name) and (prefix, name) not in existing_namespaces, prefix)
         for (prefix, name), kinds in lost.items()
     ]
     return tuple(sorted(rows, key=lambda row: (-row.lost, row.namespace, row.prefix)))
 
 
 def _named(lost: Counter[tuple[str, str]]) -> tuple[tuple[str, int], ...]:
-    """Return kinds by their names, most first, with the group of each of which another one has the name, too."""
-    common = Counter(kind for kind, _ in lost)
-    names = kind_names(each for each in lost if common[each[0]] > 1)
-    return tuple((names.get(each, each[0]), number) for each, number in lost.most_common())
+    """Return (kind, count) pairs, largest first. Ambiguous kinds are qualified with their API group."""
+    group_counts = Counter(kind for kind, _ in lost)
+    names = kind_names((kind, group) for kind, group in lost if group_counts[kind] > 1)
+    return tuple((names.get((kind, group), kind), count) for (kind, group), count in lost.most_common())
 
 
 def lost_by_namespace(changes: Iterable[KeyVersion], *, prefixes: Iterable[str] = ()) -> Mapping[str, int]:
-    """Return how many objects each namespace lost by what changed last, the newest first; `vanished` says what counts.
+    """Count the deleted objects per namespace, ignoring resource types that controllers routinely delete.
 
-    `prefixes` are those of the clusters that are known.
+    `changes` must be ordered newest first. `prefixes` are the key prefixes of the known Kubernetes clusters.
     """
     clusters = keys_of_each(prefixes) or (ANY_PREFIX,)
     lost: Counter[str] = Counter()
-    seen = set()
+    visited_keys = set()
     for change in changes:
-        if change.key in seen:
+        if change.key in visited_keys:
             continue
-        seen.add(change.key)
+        visited_keys.add(change.key)
         if change.value is not None:
             continue
-        place = next((place for keys in clusters if (place := keys.place_of(change.key)) is not None), None)
-        if place is not None and len(place.rest) > 1 and place.own_resource not in _MADE_AGAIN:
-            lost[place.rest[0]] += 1
+        parsed_key = next(
+            (parsed_key for keys in clusters if (parsed_key := keys.place_of(change.key)) is not None), None
+        )
+        if parsed_key is not None and len(parsed_key.rest) > 1 and parsed_key.own_resource not in _MADE_AGAIN:
+            lost[parsed_key.rest[0]] += 1
     return lost
 
 
 def hit_hardest(lost: Mapping[str, int]) -> tuple[str, ...]:
-    """Return the namespaces that lost most, the greatest loss first, without those that lost little beside it."""
-    inside = {name: number for name, number in lost.items() if name}
-    notable = _NOTABLE_SHARE * max(inside.values(), default=0)
-    return tuple(name for name, number in sorted(inside.items(), key=lambda pair: -pair[1]) if number >= notable)
+    """Return the namespaces that lost the most objects, in descending order, omitting comparatively small losses."""
+    namespaced = {name: count for name, count in lost.items() if name}
+    threshold = _NOTABLE_SHARE * max(namespaced.values(), default=0)
+    return tuple(name for name, count in sorted(namespaced.items(), key=lambda pair: -pair[1]) if count >= threshold)
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotObjects:
-    """The objects of the snapshot that was taken last, and what had vanished since the one before.
+    """The object counts of the latest snapshot, and the losses since the previous snapshot.
 
-    `counts` None: they could not be counted; empty: there are none. `since`: when the one before was taken, None: that
-    one was not counted. `hit_hardest`: the namespaces that lost most, by the last minutes of etcd where `since` is None.
+    `counts` is None if counting failed. `since` is the time of the previous snapshot, or None if that snapshot has no
+    counts. In that case, `most_affected_namespaces` is derived from etcd's recent history instead.
     """
 
     snapshot_id: str
@@ -224,34 +234,39 @@ class SnapshotObjects:
     vanished: tuple[Vanished, ...] = ()
     hit_hardest: tuple[str, ...] = ()
     usage: UsageTable | None = None
-    """What fills it, with the names that its manifest may not have."""
+    """The breakdown of database usage, including names that the manifest may omit."""
 
     @property
     def is_kubernetes(self) -> bool:
-        """Whether there are objects, or were any before."""
+        """False only if counting succeeded and found no current or recently lost Kubernetes objects."""
         return self.counts is None or bool(self.counts) or bool(self.vanished)
 
     @property
     def is_shared(self) -> bool:
-        """Whether several Kubernetes clusters lie in this etcd, so that a namespace alone does not say which one is meant."""
-        return len({each.prefix for each in (*(self.counts or ()), *self.vanished)}) > 1
+        """Whether several Kubernetes clusters share this etcd, which makes namespace names ambiguous."""
+        return len({entry.prefix for entry in (*(self.counts or ()), *self.vanished)}) > 1
 
     def compared_with(self, earlier: SnapshotObjects | None) -> SnapshotObjects:
-        """Return the same with what had vanished since `earlier`; as it is where one of the two was not counted."""
+        """Return a copy that includes the losses since `earlier`, or `self` if either snapshot has no counts."""
         if self.counts is None or earlier is None or earlier.counts is None:
             return self
         rows = vanished(earlier.counts, self.counts)
         lost: Counter[str] = Counter()
-        for row in rows:  # of which several clusters may have one
+        for row in rows:  # several clusters may have a namespace with the same name
             lost[row.namespace] += row.lost
         return replace(self, since=earlier.taken_at, vanished=rows, hit_hardest=hit_hardest(lost))
 
 
 def find_left(records: Iterable[tuple[bytes, bytes | memoryview]], leases: Container[int]) -> KubernetesLeft:
-    """Return what there is among these living keys, those with one of `WORDS`. `leases` are the ids that the database has."""
+    """Find the API server addresses, control-plane nodes and webhooks that may be stale after a restore.
+
+    `records` contains the live keys that match `STALE_OBJECT_KEY_PARTS`, under any cluster prefix. `leases` contains
+    the lease IDs in the database. A webhook is checked against the Services of its own cluster, and is not reported if
+    its Service is encrypted.
+    """
     addresses: list[str] = []
     nodes: list[KeptNode] = []
-    held: dict[bytes, bytes] = {}
+    service_records: dict[bytes, bytes] = {}
     configurations: list[tuple[bytes, StoredObject | None]] = []
     for key, record in records:
         if _ADDRESSES in key:
@@ -264,12 +279,12 @@ def find_left(records: Iterable[tuple[bytes, bytes | memoryview]], leases: Conta
         elif _WEBHOOKS in key:
             configurations.append((key, _read(key, record)))
         else:
-            held[key] = bytes(record)
+            service_records[key] = bytes(record)
     webhooks = (
         webhook
-        for key, found in configurations
-        if found is not None
-        for webhook in _closed_webhooks(found, held, prefix=_prefix(key))
+        for key, obj in configurations
+        if obj is not None
+        for webhook in _closed_webhooks(obj, service_records, prefix=_prefix(key))
     )
     return KubernetesLeft(
         addresses=tuple(addresses[:MOST]),
@@ -285,37 +300,42 @@ def _read(key: bytes, record: bytes | memoryview) -> StoredObject | None:
         return None
 
 
-def _node(found: StoredObject | None) -> Iterator[KeptNode]:
-    if found is None or found.own_kind != "Node" or not is_name(found.name):
+def _node(obj: StoredObject | None) -> Iterator[KeptNode]:
+    if obj is None or obj.own_kind != "Node" or not is_name(obj.name):
         return
-    if any(label in found.labels for label in _CONTROL_PLANE):
-        said = found.body.texts(STATUS, Step(5, "addresses"), Step(2, "address"))
-        yield KeptNode(name=found.name, addresses=tuple(dict.fromkeys(said))[:MOST])
+    if any(label in obj.labels for label in _CONTROL_PLANE):
+        addresses = obj.body.texts(STATUS, Step(5, "addresses"), Step(2, "address"))
+        yield KeptNode(name=obj.name, addresses=tuple(dict.fromkeys(addresses))[:MOST])
 
 
-def _closed_webhooks(found: StoredObject, held: Mapping[bytes, bytes], *, prefix: bytes) -> Iterator[ClosedWebhook]:
-    """Yield the webhooks of a configuration that must answer and cannot. `held` are Services and endpoints."""
-    if not found.own_kind or not is_name(found.name):
+def _closed_webhooks(
+    obj: StoredObject, service_records: Mapping[bytes, bytes], *, prefix: bytes
+) -> Iterator[ClosedWebhook]:
+    """Yield the webhooks with `failurePolicy: Fail` whose Service is missing or has no ready endpoint."""
+    if not obj.own_kind or not is_name(obj.name):
         return
-    webhooks: Iterator[Body] = found.body.parts(Step(2, "webhooks"))
-    for place, webhook in enumerate(webhooks):
-        namespace, name = (webhook.text(_CLIENT, _SERVICE, step) for step in (Step(1, "namespace"), Step(2, "name")))
-        must_answer = webhook.text(Step(4, "failurePolicy")) == "Fail"
-        if not must_answer or not (is_name(namespace) and is_name(name)):
+    webhooks: Iterator[Body] = obj.body.parts(Step(2, "webhooks"))
+    for index, webhook in enumerate(webhooks):
+        namespace = webhook.text(_CLIENT, _SERVICE, Step(1, "namespace"))
+        name = webhook.text(_CLIENT, _SERVICE, Step(2, "name"))
+        fails_closed = webhook.text(Step(4, "failurePolicy")) == "Fail"
+        if not fails_closed or not (is_name(namespace) and is_name(name)):
             continue
         path = f"{namespace}/{name}".encode()
-        is_missing = prefix + _SERVICES + path not in held
-        if is_missing or not _leads_somewhere(namespace, name, held, prefix=prefix):
+        is_missing = prefix + _SERVICES + path not in service_records
+        if is_missing or not _leads_somewhere(namespace, name, service_records, prefix=prefix):
             yield ClosedWebhook(
-                kind=found.kind, configuration=found.name, place=place, service=path.decode(), is_missing=is_missing
+                kind=obj.kind, configuration=obj.name, place=index, service=path.decode(), is_missing=is_missing
             )
 
 
-def _leads_somewhere(namespace: str, name: str, held: Mapping[bytes, bytes], *, prefix: bytes) -> bool:
-    """Whether a Service has an endpoint that is ready, or nobody can tell."""
+def _leads_somewhere(namespace: str, name: str, service_records: Mapping[bytes, bytes], *, prefix: bytes) -> bool:
+    """Return False only if the Service is known to have no ready endpoint."""
     path = f"{namespace}/{name}".encode()
-    service = _read(key := prefix + _SERVICES + path, held[key])
-    endpoints = _read(key, held[key]) if (key := prefix + _ENDPOINTS + path) in held else None
+    service_key = prefix + _SERVICES + path
+    endpoints_key = prefix + _ENDPOINTS + path
+    service = _read(service_key, service_records[service_key])
+    endpoints = _read(endpoints_key, service_records[endpoints_key]) if endpoints_key in service_records else None
     if service is None or service.encrypted or (endpoints is not None and endpoints.encrypted):
         return True
     if service.body.text(Step(2, "spec"), Step(4, "type")) == "ExternalName":
@@ -323,21 +343,23 @@ def _leads_somewhere(namespace: str, name: str, held: Mapping[bytes, bytes], *, 
     if endpoints is not None and endpoints.body.has(Step(2, "subsets"), Step(1, "addresses")):
         return True
     folder = prefix + _SLICES + namespace.encode() + b"/"
-    slices = (_read(key, record) for key, record in held.items() if key.startswith(folder))
+    slices = (_read(key, record) for key, record in service_records.items() if key.startswith(folder))
     return any(
-        each is None
-        or bool(each.encrypted)
-        or (each.labels.get("kubernetes.io/service-name") == name and _has_ready(each.body))
-        for each in slices
+        endpoint_slice is None
+        or bool(endpoint_slice.encrypted)
+        or (endpoint_slice.labels.get("kubernetes.io/service-name") == name and _has_ready(endpoint_slice.body))
+        for endpoint_slice in slices
     )
 
 
 def _has_ready(endpoint_slice: Body) -> bool:
-    """Whether an endpoint is ready: one that does not say is (discovery/v1, EndpointConditions)."""
+    """Return whether any endpoint is ready. An unset condition counts as ready (discovery/v1, EndpointConditions)."""
     ready = (Step(2, "conditions"), Step(1, "ready"))
-    return any(not each.has(*ready) or each.is_set(*ready) for each in endpoint_slice.parts(Step(2, "endpoints")))
+    return any(
+        not endpoint.has(*ready) or endpoint.is_set(*ready) for endpoint in endpoint_slice.parts(Step(2, "endpoints"))
+    )
 
 
 def _prefix(key: bytes) -> bytes:
-    """Return the prefix of the cluster whose webhooks this key is of."""
+    """Return the cluster's key prefix, given the key of a webhook configuration."""
     return key[: key.rindex(_WEBHOOKS)].rpartition(b"/")[0]

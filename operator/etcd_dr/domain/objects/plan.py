@@ -1,4 +1,4 @@
-"""What a restore will do with each object, what became of it, and with which status the whole ends."""
+"""The plan for restoring Kubernetes objects, the per-object results and the overall exit status."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ _PRIORITY_CLASS = Step(24, "priorityClassName")
 
 
 def without_request(text: str) -> str:
-    """Return what a server said without the request that it answers."""
+    """Remove the HTTP method and path from an API error message."""
     return re.sub(r"\b(GET|POST|PUT|PATCH|DELETE) /\S+: ", "", text)
 
 
 class ObjectAction(StrEnum):
-    """What happens with one object. Only the first two write."""
+    """The action planned for an object. Only `CREATE` and `OVERWRITE` modify the cluster."""
 
     CREATE = "create"
     PUT_BACK = "put-back"
@@ -40,33 +40,39 @@ class ObjectAction(StrEnum):
 
 @dataclass(frozen=True)
 class Planned:
-    """One object of a plan. `needs`: what a person must allow first. `found` is what will be sent, but for its owners."""
+    """One object in a restore plan.
+
+    `stored` is sent to the API server after its owner references are adjusted. `required_approval` is the `--allow`
+    value that the user must specify first, if any.
+    """
 
     found: StoredObject
     action: ObjectAction
     reason: str = ""
     needs: Word | None = None
     replaces: str = ""
-    """The uid of what is deleted first, as a person has allowed; empty: nothing is."""
+    """The UID of the live object that the user agreed to delete first, or an empty string."""
     only_binds: bool = False
-    """It is a claim that stays as it is, and whose volume is led to it."""
+    """Whether to leave the existing PVC unchanged and only bind its volume to it."""
     is_in_the_way: bool = False
-    """The old one is still being deleted."""
+    """Whether an object with the same name is still terminating."""
     keeps_replicas: bool = False
-    """An autoscaler decides how many there are."""
+    """Whether to keep the live replica count because an autoscaler controls it."""
     compared_version: str = ""
-    """The resourceVersion of the live object that was compared; empty: there was none. Only over this one, or over one that
-    differs in nothing that a person was shown, the old state is written."""
+    """The `resourceVersion` of the live object at planning time, or an empty string if it did not exist.
+
+    The restore overwrites a newer version only if the differences still match those shown to the user.
+    """
     shown: tuple[FieldChange, ...] = ()
-    """All that the old state would change in the compared one. The reason tells only the first of them, and those cut short."""
+    """All differences between the stored and the live object. `reason` summarizes only the first few."""
     takes_new_addresses: bool = False
-    """A person has allowed that a Service gets new addresses where the server refuses its old ones, for whatever reason."""
+    """Whether the user allowed a Service to get new addresses if the API server rejects the original ones."""
     is_asked_for: bool = False
-    """A person asked for the old state of what is there."""
+    """Whether the user asked to overwrite the live object with its stored state."""
     way_on: str = ""
-    """What a person can do where no word helps, in commands: a claim was made anew on an empty disk, and its old one is there."""
+    """A hint for a problem that no `--allow` value resolves, such as a PVC that was recreated on an empty volume."""
     is_another: bool = False
-    """What is there has another uid: the old one was deleted since, with all that was in it."""
+    """Whether the live object has a different UID, which means that the original and its contents were deleted."""
 
     @property
     def identity(self) -> Identity:
@@ -74,17 +80,20 @@ class Planned:
 
     @property
     def is_left_out(self) -> bool:
-        """Whether it was meant, and a person must say a word or do something before it comes back. What is there, or is made
-        again by its controller, is not."""
-        is_unsettled = self.is_asked_for or bool(self.way_on)
+        """Whether restoring this object requires an approval or a manual step from the user."""
+        needs_attention = self.is_asked_for or bool(self.way_on)
         return self.action in (ObjectAction.ASK, ObjectAction.REFUSED) or (
-            self.action is ObjectAction.CHANGED and is_unsettled
+            self.action is ObjectAction.CHANGED and needs_attention
         )
 
 
 class Outcome(StrEnum):
-    """What became of one object. `waits`: the server could not take it yet. `gone-again`: something removed it since.
-    `changed-since`: somebody edited it after it was compared, so that nothing was written over it."""
+    """The result of restoring one object.
+
+    - `PENDING`: The API server could not accept the object yet.
+    - `DELETED_AGAIN`: The object was deleted after it was restored.
+    - `CHANGED_SINCE`: The live object was edited after planning, so it was not overwritten.
+    """
 
     CREATED = "created"
     PUT_BACK = "put-back"
@@ -101,7 +110,7 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True)
 class Restored:
-    """What became of a planned object. `uid` is its new one."""
+    """The outcome of a planned object restore. `uid` is the object's new UID."""
 
     planned: Planned
     outcome: Outcome
@@ -109,7 +118,7 @@ class Restored:
     uid: str = ""
     needs: Word | None = None
     way_on: str = ""
-    """What a person can do about that which holds it, in commands; several objects may have the same."""
+    """A hint for unblocking the object. Several objects may share the same hint."""
     is_unbound: bool = False
     """The PVC exists, but the user has no permission to bind its volume. This does not affect the exit status."""
 
@@ -117,41 +126,53 @@ class Restored:
         return replace(self, outcome=Outcome.GONE_AGAIN, detail=detail)
 
 
-def needed(found: StoredObject) -> tuple[Identity, ...]:
-    """Return what an object cannot do without: its namespace, its definition, the priority class of a pod, and the claims of a
-    StatefulSet. What it does not have is called nothing here."""
-    priority = found.body.text(SPEC, _PRIORITY_CLASS) if found.own_kind == "Pod" else ""
+def needed(obj: StoredObject) -> tuple[Identity, ...]:
+    """Return the object's prerequisites: its namespace and CRD, a pod's PriorityClass, and a StatefulSet's PVCs.
+
+    A prerequisite that does not apply is still returned, but its name matches no object.
+    """
+    priority = obj.body.text(SPEC, _PRIORITY_CLASS) if obj.own_kind == "Pod" else ""
     return (
-        Identity("", "Namespace", "", found.namespace),
+        Identity("", "Namespace", "", obj.namespace),
         Identity("scheduling.k8s.io", "PriorityClass", "", priority),
-        Identity("apiextensions.k8s.io", "CustomResourceDefinition", "", f"{found.resource}.{found.group}"),
-        *(Identity("", "PersistentVolumeClaim", found.namespace, name) for name in claim_names(found)),
+        Identity("apiextensions.k8s.io", "CustomResourceDefinition", "", f"{obj.resource}.{obj.group}"),
+        *(Identity("", "PersistentVolumeClaim", obj.namespace, name) for name in claim_names(obj)),
     )
 
 
-def owners(found: StoredObject) -> Iterator[Identity]:
-    """Yield what an object is created after, because it belongs to it; an owner may belong to no namespace."""
-    for owner in found.owners if not is_adopted(found) else ():
-        yield from (Identity(owner.group, owner.kind, namespace, owner.name) for namespace in {found.namespace, ""})
+def owners(obj: StoredObject) -> Iterator[Identity]:
+    """Yield the owners that must be created before the object.
+
+    An owner reference has no namespace, so both the namespaced and the cluster-scoped identity are yielded.
+    """
+    if is_adopted(obj):
+        return
+    for owner in obj.owners:
+        yield from (Identity(owner.group, owner.kind, namespace, owner.name) for namespace in {obj.namespace, ""})
 
 
 def waves(plan: Iterable[Planned]) -> list[list[Planned]]:
-    """Return a plan in parts. No object needs another one of its part, and each part needs only those before it.
+    """Split a plan into waves, so that each object depends only on objects in earlier waves.
 
-    The plan is in the order of `rules.in_order`, which also ends circles of owners.
+    `plan` must be ordered by `sort_for_creation`, which also breaks ownership cycles.
     """
-    places: dict[Identity, tuple[int, int]] = {}
+    positions: dict[Identity, tuple[int, int]] = {}
     adopted: defaultdict[str, list[Identity]] = defaultdict(list)
-    parts: defaultdict[tuple[int, int], list[Planned]] = defaultdict(list)
-    for each in plan:
-        found = each.found
-        earlier = (*needed(found), *owners(found), *adopted[found.uid])
-        later = [(stage, depth + 1) for stage, depth in (places[name] for name in earlier if name in places)]
-        place = places[each.identity] = max([(stage_of(found), 0), *later])
-        parts[place].append(each)
-        for owner in found.owners if is_adopted(found) else ():
-            adopted[owner.uid].append(each.identity)
-    return [parts[place] for place in sorted(parts)]
+    by_position: defaultdict[tuple[int, int], list[Planned]] = defaultdict(list)
+    for planned in plan:
+        obj = planned.found
+        position = (stage_of(obj), 0)
+        for dependency in (*needed(obj), *owners(obj), *adopted[obj.uid]):
+            if dependency in positions:
+                stage, depth = positions[dependency]
+                position = max(position, (stage, depth + 1))
+        positions[planned.identity] = position
+        by_position[position].append(planned)
+
+        if is_adopted(obj):
+            for owner in obj.owners:
+                adopted[owner.uid].append(planned.identity)
+    return [by_position[position] for position in sorted(by_position)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,8 +189,11 @@ class DryRunResult:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """`kept_away` is what stays missing of a namespace or a definition, by the KIND/NAME that brings it back. `again` are the
-    options that say once more where objects are read and whose rights count."""
+    """The plan and results of an object restore.
+
+    `missing_contents` maps the KIND/NAME of a namespace or CRD to its objects that were not selected and remain
+    missing. `repeated_flags` holds the source and credential options to include in suggested commands.
+    """
 
     place: str
     plan: Sequence[Planned]
@@ -178,22 +202,24 @@ class Account:
     tried: Mapping[Identity, DryRunResult] = field(default_factory=dict)
     again: str = ""
     unmet: Mapping[str, str] = field(default_factory=dict)
-    """What was named and is nowhere, by KIND/NAME, with the words for a command that looks further back; empty: none does."""
+    """Maps each KIND/NAME that was not found to command arguments that search older data, or to an empty string."""
 
     def led_to(self, options: str) -> Account:
-        """Return it with kubectl's options in every command that a person is told: those of the server that was written to."""
+        """Return a copy whose hints include the kubectl options for the target API server."""
 
-        def planned(each: Planned) -> Planned:
-            return replace(each, way_on=led_to(options, each.way_on))
+        def update_planned(item: Planned) -> Planned:
+            return replace(item, way_on=led_to(options, item.way_on))
 
-        def restored(each: Restored) -> Restored:
-            return replace(each, planned=planned(each.planned), way_on=led_to(options, each.way_on))
+        def update_result(result: Restored) -> Restored:
+            return replace(result, planned=update_planned(result.planned), way_on=led_to(options, result.way_on))
 
-        return replace(self, plan=tuple(map(planned, self.plan)), results=tuple(map(restored, self.results)))
+        return replace(
+            self, plan=tuple(map(update_planned, self.plan)), results=tuple(map(update_result, self.results))
+        )
 
     @property
     def left_out(self) -> list[Planned]:
-        return [each for each in self.plan if each.is_left_out or each.identity in self._refused]
+        return [planned for planned in self.plan if planned.is_left_out or planned.identity in self._refused]
 
     @property
     def _refused(self) -> set[Identity]:
@@ -201,14 +227,17 @@ class Account:
 
     @property
     def exit_status(self) -> int:
-        """1 where something that was meant is not back, and waiting alone does not help; 75 where it does.
+        """The exit status: 0 on success, 75 if retrying later is enough, or 1 if the user must intervene.
 
-        What is there, equal or not, or is made again by its controller, is no failure: the same command once more ends with 0.
+        Objects that already exist or that a controller recreates are not failures, so repeating a successful restore
+        also exits with 0.
         """
-        ended = {each.outcome for each in self.results}
-        # Such as a claim that something made anew, on an empty disk.
-        is_unsettled = any(each.way_on and each.outcome.is_done and not each.is_unbound for each in self.results)
-        has_failed = not ended.isdisjoint((Outcome.FAILED, Outcome.GONE_AGAIN, Outcome.CHANGED_SINCE))
-        if self.left_out or self._refused or self.kept_away or self.unmet or is_unsettled or has_failed:
+        outcomes = {result.outcome for result in self.results}
+        # A completed object can still need attention, for example a PVC that was recreated on an empty volume.
+        needs_attention = any(
+            result.way_on and result.outcome.is_done and not result.is_unbound for result in self.results
+        )
+        has_failed = not outcomes.isdisjoint((Outcome.FAILED, Outcome.GONE_AGAIN, Outcome.CHANGED_SINCE))
+        if self.left_out or self._refused or self.kept_away or self.unmet or needs_attention or has_failed:
             return ProofFailed.exit_status
-        return Busy.exit_status if Outcome.WAITS in ended else 0
+        return Busy.exit_status if Outcome.WAITS in outcomes else 0

@@ -1,9 +1,7 @@
-"""What is sent to bring an object back: the stored body, less what belonged to its old life.
+"""Prepares stored objects for create and replace requests to the API server.
 
-- The server gives a new object its uid, its times and its status by itself. Cut here is what it would refuse, or what
-  would let a controller take the object away again.
-- An object that lives keeps its own owners and finalizers: a replacement states them anew. A volume keeps its claim,
-  and an account its tokens: those of then are gone.
+The API server sets the UID, timestamps and status of a new object. This module removes the remaining fields that the
+server would reject or that would cause a controller to delete the object again.
 """
 
 from __future__ import annotations
@@ -48,12 +46,12 @@ _REFERENCE_SHAPE = {
     "resourceVersion": 6,
     "fieldPath": 7,
 }
-"""The fields of an object reference by name (core/v1, ObjectReference)."""
+"""Protobuf field numbers of core/v1 ObjectReference."""
 _BOUND = ("pv.kubernetes.io/bind-completed", "pv.kubernetes.io/bound-by-controller")
 _PROVISIONER = frozenset({"volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"})
 _PROVISIONED = _PROVISIONER | {"volume.kubernetes.io/selected-node"}
 _JOB_NAME = ("job-name", "batch.kubernetes.io/job-name")
-_TOKEN_UID = "kubernetes.io/service-account.uid"  # noqa: S105 - the name of an annotation
+_TOKEN_UID = "kubernetes.io/service-account.uid"  # noqa: S105 - an annotation name, not a secret
 _TOKEN_DATA = ("token", "ca.crt", "namespace")
 _TOKEN_VOLUME = re.compile(r"kube-api-access-[a-z0-9]{5}|.+-token-[a-z0-9]{5}")
 STAND_IN = "default"
@@ -66,38 +64,41 @@ _ADDRESSES = (CLUSTER_IP, CLUSTER_IPS, HEALTH_PORT)
 _REFUSED_ADDRESS = re.compile(r"provided (IP|port) is |does not match the current range")
 _REFUSED_FAMILY = re.compile(r"not configured (on this cluster|for dual-stack)")
 Entry = Mapping[str, Any]
-"""One of `managedFields`."""
+"""An entry of `metadata.managedFields`."""
 _MANAGER = {"manager": 1, "operation": 2, "apiVersion": 3, "fieldsType": 6, "subresource": 8}
 OURS = "etcd-dr"
-"""Who manages fields that we write in nobody else's name."""
+"""The field manager name for writes that etcd-dr does not make on behalf of another manager."""
 _UUID = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
-def for_create(found: StoredObject, *, living_owners: Container[str]) -> StoredObject:
-    """Return an object as it is created. `living_owners` are the uids whose references stay."""
-    is_free = is_adopted(found)
+def for_create(obj: StoredObject, *, living_owners: Container[str]) -> StoredObject:
+    """Prepare a stored object for a create request, keeping only owner references to `live_owner_uids`."""
+    will_be_adopted = is_adopted(obj)
     owner_uid = Step(OWNER_SHAPE["uid"], "uid")
-    body = found.body.without(
-        METADATA, OWNERS, which=lambda owner: is_free or owner.text(owner_uid) not in living_owners
+    body = obj.body.without(
+        METADATA, OWNERS, which=lambda owner: will_be_adopted or owner.text(owner_uid) not in living_owners
     )
     body = body.without(METADATA, RESOURCE_VERSION)
-    kept = [each for each in body.texts(METADATA, FINALIZERS) if each not in _OF_DELETION]
-    if len(kept) != len(body.texts(METADATA, FINALIZERS)):
-        body = body.having(METADATA, FINALIZERS, value=kept)
-    return found.with_body(_OF_KIND[found.own_kind](body) if found.own_kind in _OF_KIND else body)
+    finalizers = [finalizer for finalizer in body.texts(METADATA, FINALIZERS) if finalizer not in _OF_DELETION]
+    if len(finalizers) != len(body.texts(METADATA, FINALIZERS)):
+        body = body.having(METADATA, FINALIZERS, value=finalizers)
+    return obj.with_body(_OF_KIND[obj.own_kind](body) if obj.own_kind in _OF_KIND else body)
 
 
-def as_stranger(found: StoredObject, *, token: str, namespace: str = STAND_IN) -> StoredObject:
-    """Return an object under a name that nothing has, for a dry run while its own is taken, or its namespace is missing: every
-    cluster has the one that stands in. `token` makes the name."""
-    body = for_create(found, living_owners=()).body.having(METADATA, NAME, value=f"etcd-dr-{token}")
-    if found.own_kind == "Job" and not body.is_set(SPEC, _MANUAL):  # the server adds its name, and refuses another one
+def as_stranger(obj: StoredObject, *, token: str, namespace: str = STAND_IN) -> StoredObject:
+    """Return a copy named after `token`, for a dry run when the original name is taken or its namespace is missing.
+
+    The namespace defaults to `default`, which exists in every cluster.
+    """
+    body = for_create(obj, living_owners=()).body.having(METADATA, NAME, value=f"etcd-dr-{token}")
+    if obj.own_kind == "Job" and not body.is_set(SPEC, _MANUAL):
+        # The API server rejects job-name labels that differ from the Job's name, and adds them if they are missing.
         body = body.without_entries(SPEC, TEMPLATE, METADATA, LABELS, which=_JOB_NAME.__contains__)
-    return found.with_body(body.having(METADATA, NAMESPACE, value=namespace) if found.namespace else body)
+    return obj.with_body(body.having(METADATA, NAMESPACE, value=namespace) if obj.namespace else body)
 
 
 def _job(body: Body) -> Body:
-    """Leave out the selector that the server made of the old uid, unless a person wrote it."""
+    """Remove the selector and labels generated from the Job's old UID, unless `manualSelector` is set."""
     if body.is_set(SPEC, _MANUAL):
         return body
     body = body.without(SPEC, Step(4, "selector"))
@@ -107,7 +108,7 @@ def _job(body: Body) -> Body:
 
 
 def _claim(body: Body) -> Body:
-    """Without these marks the claim is bound to its volume anew; with them it would be `Lost`."""
+    """Remove the binding annotations, so that the PVC binds to its volume again instead of becoming `Lost`."""
     return body.without_entries(METADATA, ANNOTATIONS, which=_BOUND.__contains__)
 
 
@@ -116,7 +117,7 @@ def _volume(body: Body) -> Body:
 
 
 def _secret(body: Body) -> Body:
-    """The token of an old account is void: the controller fills in a new one where there is none."""
+    """Remove the old service account token, which is now invalid, so that the token controller issues a new one."""
     if body.text(SECRET_TYPE) != TOKEN_TYPE:
         return body
     body = body.without_entries(METADATA, ANNOTATIONS, which=_TOKEN_UID.__eq__)
@@ -128,10 +129,10 @@ def _account(body: Body) -> Body:
 
 
 def _pod(body: Body) -> Body:
-    """Leave out the node, and the volume of the old account's token: both are chosen anew."""
+    """Remove the node assignment, ephemeral containers and token volume, which are specific to the old pod."""
 
-    def is_token(named: Body) -> bool:
-        return _TOKEN_VOLUME.fullmatch(named.text(NAME)) is not None
+    def is_token(volume: Body) -> bool:
+        return _TOKEN_VOLUME.fullmatch(volume.text(NAME)) is not None
 
     body = body.without(SPEC, Step(10, "nodeName")).without(SPEC, Step(34, "ephemeralContainers"))
     body = body.without(SPEC, Step(1, "volumes"), which=is_token)
@@ -150,90 +151,104 @@ _OF_KIND: dict[str, Callable[[Body], Body]] = {
 }
 
 
-def with_empty_volume(found: StoredObject) -> StoredObject:
-    """Return a claim that gets a new volume, because its own is gone."""
-    body = found.body.without(SPEC, VOLUME_NAME)
-    return found.with_body(body.without_entries(METADATA, ANNOTATIONS, which=_PROVISIONED.__contains__))
+def with_empty_volume(obj: StoredObject) -> StoredObject:
+    """Return a copy of the PVC that requests a new, empty volume."""
+    body = obj.body.without(SPEC, VOLUME_NAME)
+    return obj.with_body(body.without_entries(METADATA, ANNOTATIONS, which=_PROVISIONED.__contains__))
 
 
-def waits_for_volume(found: StoredObject, live: Mapping[str, Any]) -> bool:
-    """Whether a claim is not bound, and the volume that it had is meant for it.
+def waits_for_volume(obj: StoredObject, live: Mapping[str, Any]) -> bool:
+    """Return whether the live PVC is unbound and should be bound to its original volume.
 
-    One that gets a new volume must not be led to the old one: a volume whose claim is bound elsewhere is given to any other.
+    This is false if a new volume is being provisioned. Otherwise, the original volume would refer to a PVC that is
+    bound elsewhere, and Kubernetes could then assign it to any other PVC.
     """
-    name = found.body.text(SPEC, VOLUME_NAME)
+    name = obj.body.text(SPEC, VOLUME_NAME)
     spec = live.get("spec") or {}
     phase = (live.get("status") or {}).get("phase")
-    if found.own_kind != "PersistentVolumeClaim" or not name or phase not in ("Pending", "Lost"):
+    if obj.own_kind != "PersistentVolumeClaim" or not name or phase not in ("Pending", "Lost"):
         return False
     is_provisioned = not _PROVISIONER.isdisjoint(live["metadata"].get("annotations") or ())
     return bool(spec.get("volumeName") == name or not (spec.get("volumeName") or is_provisioned))
 
 
-def with_new_addresses(found: StoredObject) -> StoredObject:
-    """Return a Service that gets addresses and node ports that are free. One without an address stays so."""
-    body = found.body
-    if body.text(SPEC, _ADDRESSES[0]) != "None":
+def with_new_addresses(obj: StoredObject) -> StoredObject:
+    """Clear a Service's cluster IPs and node ports so that new ones are allocated.
+
+    A headless Service stays headless.
+    """
+    body = obj.body
+    if body.text(SPEC, CLUSTER_IP) != "None":
         for step in _ADDRESSES:
             body = body.without(SPEC, step)
-    return found.with_body(body.without(SPEC, *NODE_PORTS))
+    return obj.with_body(body.without(SPEC, *NODE_PORTS))
 
 
-def with_new_families(found: StoredObject) -> StoredObject:
-    """Return a Service that gets new addresses of the families that a cluster has, and not of those that it had."""
-    body = with_new_addresses(found).body
-    return found.with_body(body.without(SPEC, Step(17, "ipFamilyPolicy")).without(SPEC, Step(19, "ipFamilies")))
+def with_new_families(obj: StoredObject) -> StoredObject:
+    """Clear a Service's addresses and IP families so that the target cluster's defaults apply."""
+    body = with_new_addresses(obj).body
+    return obj.with_body(body.without(SPEC, Step(17, "ipFamilyPolicy")).without(SPEC, Step(19, "ipFamilies")))
 
 
 def refuses_family(message: str) -> bool:
-    """Whether a server refused a Service because it has no such addresses at all: IPv6, or both."""
+    """Return whether an API error means that the cluster does not support the Service's IP families."""
     return _REFUSED_FAMILY.search(message) is not None
 
 
 def refuses_address(message: str) -> bool:
-    """Whether a server refused a Service for an address or a port: another one has it, or it is of no range of this cluster.
+    """Return whether an API error means that a Service's IP or port is already allocated or out of range.
 
-    It says so in a 422, and of a health check port in a 500 (tried on 1.20; 1.37: service/storage/alloc.go).
+    The HTTP status is not sufficient, because it is normally 422 but is 500 for a health check port. This was tested on
+    Kubernetes 1.20. For 1.37, see service/storage/alloc.go.
     """
     return refuses_family(message) or _REFUSED_ADDRESS.search(message) is not None
 
 
-def for_replace(found: StoredObject, live: Mapping[str, Any], *, keeps_replicas: bool = False) -> StoredObject:
-    """Return an object as it replaces the live one. `keeps_replicas`: an autoscaler decides how many there are."""
+def for_replace(obj: StoredObject, live: Mapping[str, Any], *, keeps_replicas: bool = False) -> StoredObject:
+    """Prepare a stored object to overwrite its live counterpart.
+
+    The live owners, finalizers, volume claim reference and service account tokens are preserved, because the stored
+    values may refer to deleted objects. Set `keeps_replicas` if an autoscaler controls the replica count.
+    """
     metadata = live["metadata"]
-    body = found.body.without(METADATA, UID)
-    for step in (DELETION, Step(10, "deletionGracePeriodSeconds")):  # its deletion had begun then
+    body = obj.body.without(METADATA, UID)
+    for step in (DELETION, Step(10, "deletionGracePeriodSeconds")):  # the stored object may have been terminating
         body = body.without(METADATA, step)
     body = body.having(METADATA, RESOURCE_VERSION, value=str(metadata["resourceVersion"]))
     body = body.having(METADATA, OWNERS, value=metadata.get("ownerReferences") or [], shape=OWNER_SHAPE)
     body = body.having(METADATA, FINALIZERS, value=metadata.get("finalizers") or [])
+
     spec = live.get("spec") or {}
-    if found.own_kind == "Service":
-        addresses = {spec.get("clusterIP") or "", body.text(SPEC, _ADDRESSES[0])}
+    if obj.own_kind == "Service":
+        addresses = {spec.get("clusterIP") or "", body.text(SPEC, CLUSTER_IP)}
+        # A different cluster IP is acceptable, but a change to or from a headless Service is not.
         if len(addresses) == 2 and addresses.isdisjoint(("", "None")):
-            body = with_new_addresses(found.with_body(body)).body  # one address is as good as another, none is not
+            body = with_new_addresses(obj.with_body(body)).body
     if keeps_replicas and "replicas" in spec:
         body = body.having(SPEC, Step(1, "replicas"), value=int(spec["replicas"]))
-    if found.own_kind == "PersistentVolume":  # one whose claim has another uid is released, and its disk may be deleted
+    if obj.own_kind == "PersistentVolume":
+        # An outdated UID in `claimRef` would release the volume, and its disk could then be deleted.
         claims = [spec["claimRef"]] if spec.get("claimRef") else []
         body = body.having(SPEC, _CLAIM, value=claims, shape=_REFERENCE_SHAPE)
-    if found.own_kind == "ServiceAccount":
-        said = [each.text(Step(3, "name")) for each in _account(body).parts(_SECRETS)]
-        there = [each["name"] for each in live.get("secrets") or ()]
-        names = dict.fromkeys([*(name for name in there if name in said or "-token-" in name), *said])
+    if obj.own_kind == "ServiceAccount":
+        stored_names = [secret.text(Step(3, "name")) for secret in _account(body).parts(_SECRETS)]
+        live_names = [secret["name"] for secret in live.get("secrets") or ()]
+        names = dict.fromkeys(
+            [*(name for name in live_names if name in stored_names or "-token-" in name), *stored_names]
+        )
         body = body.having(_SECRETS, value=[{"name": name} for name in names], shape=_REFERENCE_SHAPE)
-    return found.with_body(body)
+    return obj.with_body(body)
 
 
-def managed_fields(found: StoredObject) -> list[dict[str, Any]]:
-    """Return who set which fields, as the API has it.
+def managed_fields(obj: StoredObject) -> list[dict[str, Any]]:
+    """Return the object's `managedFields` in JSON form.
 
-    With it a GitOps tool goes on where it was: it takes back a field that its manifest no longer has.
+    Restoring these entries lets a GitOps tool continue to prune fields that are removed from its manifests.
     """
-    if found.body.is_json:
-        return list((found.body.content.get("metadata") or {}).get("managedFields") or [])
+    if obj.body.is_json:
+        return list((obj.body.content.get("metadata") or {}).get("managedFields") or [])
     entries = []
-    for part in found.body.parts(METADATA, MANAGERS):
+    for part in obj.body.parts(METADATA, MANAGERS):
         entry: dict[str, Any] = {
             name: text for name, number in _MANAGER.items() if (text := part.text(Step(number, name)))
         }
@@ -245,18 +260,20 @@ def managed_fields(found: StoredObject) -> list[dict[str, Any]]:
 
 
 def label_of(entry: Entry) -> tuple[object, ...]:
-    """Return by what one who manages fields is known."""
+    """Return the values that identify a `managedFields` entry."""
     return entry.get("manager"), entry.get("operation"), entry.get("subresource")
 
 
 def managers_of_both(stored: Sequence[Entry], live: Sequence[Entry]) -> list[Entry]:
-    """Return who set which fields before and since: a controller that has written again counts as it did last, and we do not
-    count."""
-    since = [entry for entry in live if entry.get("manager") != OURS]
-    known = set(map(label_of, since))
-    return [*(entry for entry in stored if label_of(entry) not in known), *since]
+    """Merge stored and live `managedFields`. Live entries take precedence, except that etcd-dr's own are dropped."""
+    current = [entry for entry in live if entry.get("manager") != OURS]
+    current_keys = set(map(label_of, current))
+    return [*(entry for entry in stored if label_of(entry) not in current_keys), *current]
 
 
 def with_new_uids(encoded: bytes, uids: Mapping[str, str]) -> bytes:
-    """Return what is sent with new uids for old ones, wherever they stand. All have 36 bytes, so every length stays right."""
-    return _UUID.sub(lambda found: uids.get(found[0].decode(), found[0].decode()).encode(), encoded)
+    """Replace old UIDs with new ones throughout an encoded object.
+
+    Every UID is 36 bytes long, so protobuf length prefixes remain valid.
+    """
+    return _UUID.sub(lambda match: uids.get(match[0].decode(), match[0].decode()).encode(), encoded)

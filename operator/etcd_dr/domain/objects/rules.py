@@ -1,13 +1,6 @@
-"""What a restore does with each kind of object: what comes back by itself, what waits for a person's word, and in which order.
+"""Rules for which objects a restore skips, which need approval, and in what order they are created.
 
-The rules were tried on Kubernetes 1.20 and 1.34. None of them looks at a server.
-
-Work that had ended needs a word: created again it has no status, so its controller would do it again, a migration twice.
-- A Job says so in fields of its own. Resources of others are judged by what their controllers write, however they are called:
-  a time at which they ended, the word for their phase, or a condition.
-- What is meant to last is no work: it is Ready, Running or Synced. The few that last and speak like work are named here.
-- What lasts may fail as well. `Failed` means an end only where something else says that it is work: its kind, or when it began.
-- In doubt else it is work: a false alarm costs a word, a missed one a second run.
+The rules depend only on stored objects. They were tested against Kubernetes 1.20 and 1.34.
 """
 
 from __future__ import annotations
@@ -20,11 +13,11 @@ from typing import Any
 
 from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, NAME, SPEC, STATUS, Identity, Step, StoredObject
 
-TOKEN_TYPE = "kubernetes.io/service-account-token"  # noqa: S105 - the name of a type
-_TOKEN_ACCOUNT = "kubernetes.io/service-account.name"  # noqa: S105 - the name of an annotation
+TOKEN_TYPE = "kubernetes.io/service-account-token"  # noqa: S105 - a Secret type, not a secret
+_TOKEN_ACCOUNT = "kubernetes.io/service-account.name"  # noqa: S105 - an annotation name, not a secret
 _MIRROR = "kubernetes.io/config.mirror"
 JOB_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
-"""A Job has its own uid there, in some releases: another one in each life."""
+"""Labels that contain a Job's UID in some Kubernetes releases, and therefore change when the Job is recreated."""
 PHASE = Step(1, "phase")
 SECRET_TYPE = Step(3, "type")
 SELECTOR = Step(2, "selector")
@@ -37,8 +30,10 @@ _CONTROLLERS = frozenset(
         *(("", kind) for kind in ("ReplicationController", "Service", "Endpoints", "Node", "Pod")),
     }
 )
-"""Kinds of Kubernetes itself that make other objects again. What a custom resource owns is another matter: operators keep
-generated passwords in such objects."""
+"""Built-in kinds whose controllers recreate the objects that they own.
+
+Custom resources are excluded because operators store generated passwords in their owned objects.
+"""
 _NEVER = {
     "events": "events are not restored",
     "leases": "recreated by the lease holder",
@@ -67,9 +62,11 @@ _ORDER = (
     ("resourcequotas",),
     ("validatingwebhookconfigurations", "mutatingwebhookconfigurations"),
 )
-"""What is created first, stage by stage; the empty one is everything else. ReplicaSets come without their owner and before
-it, because a Deployment takes over those that it finds, and makes new ones otherwise. A quota would refuse what it counted
-before, and a webhook what its own workload needs."""
+"""The stages in which resource types are created. The empty stage covers all unlisted types.
+
+ReplicaSets precede Deployments, which adopt existing ReplicaSets and otherwise create new ones. Quotas and webhooks
+come last. A quota could reject previously admitted objects, and a webhook could block its own backend.
+"""
 _STAGE = {resource: stage for stage, resources in enumerate(_ORDER) for resource in resources}
 _ELSE = _ORDER.index(())
 _COMPLETED = Step(3, "completionTime")
@@ -81,38 +78,62 @@ _ENDED_AT = re.compile(
     r"|lastManualSync",
     re.I,
 )
-"""Fields that hold a time, or a yes, once work is over: `completionTime` (Tekton), `finishedAt` (Argo), `completed` (Percona),
-`restoreComplete` (AWX), `lastManualSync` (VolSync: it would copy an old backup over the volume)."""
+"""Matches status fields that are set to a timestamp or to true when a task finishes.
+
+Examples are `completionTime` (Tekton), `finishedAt` (Argo), `completed` (Percona), `restoreComplete` (AWX) and
+`lastManualSync` (VolSync, where a second run would overwrite the volume with an old backup).
+"""
 _STARTED_AT = re.compile(r"start(ed)?(at|time|timestamp)", re.I)
 _WORK = re.compile(
-    r"(Action|Backup|Build|Challenge|Clone|Download|Execution|Export|Import|Job|Migration|Operation|Order|Request|Restore|Run"
-    r"|Session|Snapshot|Task|Test|Upgrade|Upload|Workflow)(Set)?$"
+    r"(Action|Backup|Build|Challenge|Clone|Download|Execution|Export|Import|Job|Migration|Operation|Order|Request"
+    r"|Restore|Run|Session|Snapshot|Task|Test|Upgrade|Upload|Workflow)(Set)?$"
 )
-"""How kinds of work are called, in the end."""
+"""Matches the suffixes of kinds that represent one-time tasks."""
 _COPY = re.compile(r"(Backup|Snapshot)$")
 _PHASES = ("phase", "stage", "state", "status")
 _PHASES_OF_WORK = (
-    *("state.phase", "applicationState.state", "jobStatus.state"),
-    *("jobStatus", "jobDeploymentStatus", "engineStatus"),
+    "state.phase",
+    "applicationState.state",
+    "jobStatus.state",
+    "jobStatus",
+    "jobDeploymentStatus",
+    "engineStatus",
 )
-"""Where Volcano, Spark, Flink, Ray and Litmus have it. Not `operationState` or `lastOperation`: these tell of one change to what lasts (Argo
-CD, Gardener)."""
+"""Status paths at which Volcano, Spark, Flink, Ray and Litmus report the phase of a task.
+
+`operationState` (Argo CD) and `lastOperation` (Gardener) are excluded because they describe a single operation on a
+long-running resource.
+"""
 _DONE = frozenset(
     (
-        *("cancelled", "canceled", "complete", "completed", "denied", "done", "executed", "finished", "issued"),
-        *("partiallyfailed", "succeeded", "successful", "terminated"),
+        "cancelled",
+        "canceled",
+        "complete",
+        "completed",
+        "denied",
+        "done",
+        "executed",
+        "finished",
+        "issued",
+        "partiallyfailed",
+        "succeeded",
+        "successful",
+        "terminated",
     )
 )
 _FAILED = frozenset(("aborted", "error", "errored", "failed", "failedvalidation", "submissionfailed"))
 _SAID_OF_WORK = _FAILED | {"inconclusive", "processed", "succeed", "success"}
-"""What means an end of work only: Velero has `Processed` a request to delete a backup."""
+"""Phases that are terminal only for one-time tasks, such as `Processed` on a Velero backup deletion request."""
 _OVER_BY_GROUP = {"acme.cert-manager.io": frozenset(("expired", "invalid", "valid"))}
-"""What means an end for an order of a certificate, and may be said of anything that lasts."""
+"""Phases that are terminal only in a specific API group. Long-running resources in other groups also use them."""
 _ENDS = frozenset(("allrecovered", "complete", "completed", "done", "finished", "succeeded"))
-"""Types of conditions; `AllRecovered` is said of an experiment of Chaos Mesh. `Successful` is none: Ansible's operators say it of what lasts."""
+"""Condition types that indicate completion. Chaos Mesh sets `AllRecovered` on a finished experiment.
+
+`Successful` is excluded because Ansible operators set it on long-running resources.
+"""
 _LIVES = frozenset(("available", "running"))
 _ANSWERS = {("cert-manager.io", "CertificateRequest"): frozenset(("denied", "failed", "issued"))}
-"""Requests that are `Ready` once they are answered, with these reasons."""
+"""For each request kind, the reasons on the `Ready` condition that indicate a final result."""
 _LASTS = frozenset(
     (
         ("argoproj.io", "Rollout"),
@@ -124,15 +145,17 @@ _LASTS = frozenset(
     )
 )
 _THERE_BEFORE = (
-    *("volumeSnapshotContentName", "snapshotHandle"),
-    *("volumeGroupSnapshotContentName", "groupSnapshotHandles"),
+    "volumeSnapshotContentName",
+    "snapshotHandle",
+    "volumeGroupSnapshotContentName",
+    "groupSnapshotHandles",
 )
-"""What the source of a snapshot names that was not taken for it, but only made known."""
+"""Fields of `spec.source` that import an existing volume snapshot instead of taking a new one."""
 _BUILD = ("build.openshift.io", "Build")
 
 
 class Word(StrEnum):
-    """What only a person can decide. The value is what they say behind `--allow`."""
+    """An action that requires the user's approval. The values are the arguments of `--allow`."""
 
     RUN_AGAIN = "run-again"
     EMPTY_VOLUMES = "empty-volumes"
@@ -140,159 +163,178 @@ class Word(StrEnum):
     REPLACE = "replace"
 
 
-def made_again(found: StoredObject, *, has_selector: Callable[[str, str], bool]) -> str:
-    """Return why an object needs no restore, for a person; empty: it needs one.
+def made_again(obj: StoredObject, *, has_selector: Callable[[str, str], bool]) -> str:
+    """Return a message that explains why the object is skipped, or an empty string if it should be restored.
 
-    `has_selector` says whether the Service of a namespace and name chooses its pods itself.
+    `has_selector(namespace, name)` must return whether that Service has a pod selector.
     """
-    if found.own_resource in _NEVER and not (found.own_resource == "endpointslices" and not found.owners):
-        return _NEVER[found.own_resource]
-    controller = found.controller
-    kind = found.own_kind
-    if controller is not None and (controller.group, controller.kind) in _CONTROLLERS and not is_adopted(found):
+    if obj.own_resource in _NEVER and not (obj.own_resource == "endpointslices" and not obj.owners):
+        return _NEVER[obj.own_resource]
+    controller = obj.controller
+    kind = obj.own_kind
+    if controller is not None and (controller.group, controller.kind) in _CONTROLLERS and not is_adopted(obj):
         return f"recreated by its {controller.kind}"
     cases = (
-        (kind == "Pod" and _MIRROR in found.annotations, "static pod, recreated by the kubelet"),
-        (kind == "Pod" and found.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "the pod had already finished"),
+        (kind == "Pod" and _MIRROR in obj.annotations, "static pod, recreated by the kubelet"),
+        (kind == "Pod" and obj.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "the pod had already finished"),
         (
-            kind == "ConfigMap" and found.name in _WITH_NAMESPACE,
+            kind == "ConfigMap" and obj.name in _WITH_NAMESPACE,
             "created automatically with its namespace",
         ),
         (
-            kind == "Secret" and _is_old_token(found),
+            kind == "Secret" and _is_old_token(obj),
             "the token's service account was deleted; a new service account gets a new token",
         ),
-        (kind == "Endpoints" and has_selector(found.namespace, found.name), "recreated from its Service"),
+        (kind == "Endpoints" and has_selector(obj.namespace, obj.name), "recreated from its Service"),
     )
-    return next((why for holds, why in cases if holds), "")
+    return next((reason for applies, reason in cases if applies), "")
 
 
-def _is_old_token(found: StoredObject) -> bool:
-    """Tell a token that the controllers of before 1.24 made for each account from one that a person asked for."""
-    account = re.escape(found.annotations.get(_TOKEN_ACCOUNT, ""))
-    said = found.body.text(SECRET_TYPE) or TOKEN_TYPE  # a list of metadata does not say it
-    return bool(account and said == TOKEN_TYPE and re.fullmatch(rf"{account}-token-[a-z0-9]{{5}}", found.name))
+def _is_old_token(obj: StoredObject) -> bool:
+    """Return whether a Secret is a service account token that Kubernetes generated automatically before 1.24."""
+    account = re.escape(obj.annotations.get(_TOKEN_ACCOUNT, ""))
+    secret_type = obj.body.text(SECRET_TYPE) or TOKEN_TYPE  # metadata-only listings omit the type
+    return bool(account and secret_type == TOKEN_TYPE and re.fullmatch(rf"{account}-token-[a-z0-9]{{5}}", obj.name))
 
 
-def holding_finalizers(found: StoredObject) -> tuple[str, ...]:
-    """Return what must agree before the object can be deleted again, Kubernetes' own left out."""
-    said = found.body.texts(METADATA, FINALIZERS)
-    return tuple(each for each in said if "/" in each and not each.startswith("kubernetes.io/"))
+def holding_finalizers(obj: StoredObject) -> tuple[str, ...]:
+    """Return the third-party finalizers that could block a later deletion of the object."""
+    finalizers = obj.body.texts(METADATA, FINALIZERS)
+    return tuple(
+        finalizer for finalizer in finalizers if "/" in finalizer and not finalizer.startswith("kubernetes.io/")
+    )
 
 
-def stage_of(found: StoredObject) -> int:
-    """Return in which stage an object is created, unless what it needs comes later."""
-    return _STAGE.get(found.own_resource, _ELSE)
+def stage_of(obj: StoredObject) -> int:
+    """Return the earliest stage in which the object can be created. Its dependencies may delay it further."""
+    return _STAGE.get(obj.own_resource, _ELSE)
 
 
 def in_order(objects: Iterable[StoredObject]) -> list[StoredObject]:
-    """Return objects so that each can be created after those before it: an owner always before what it owns."""
-    staged = sorted(objects, key=lambda each: (stage_of(each), each.identity))
-    by_uid = {each.uid: each for each in staged if each.uid}
-    adopted: defaultdict[str, list[StoredObject]] = defaultdict(list)  # what an object takes over when it is made
-    for each in staged:
-        for owner in each.owners if is_adopted(each) else ():
-            adopted[owner.uid].append(each)
-    placed: dict[Identity, StoredObject] = {}
+    """Sort objects by creation stage, with owners before their dependents and after the objects that they adopt."""
+    staged = sorted(objects, key=lambda item: (stage_of(item), item.identity))
+    by_uid = {item.uid: item for item in staged if item.uid}
+    adopted: defaultdict[str, list[StoredObject]] = defaultdict(list)  # keyed by the adopting owner's UID
+    for item in staged:
+        if is_adopted(item):
+            for owner in item.owners:
+                adopted[owner.uid].append(item)
+    ordered: dict[Identity, StoredObject] = {}
 
-    def place(found: StoredObject, *below: str) -> None:
-        """Place an object after all that it needs. `below`: what is being placed already, so that a circle ends."""
-        if found.identity in placed or found.uid in below:
+    def visit(obj: StoredObject, *visiting: str) -> None:
+        """Add an object after its dependencies. `visiting` holds the UIDs on the current path, to break cycles."""
+        if obj.identity in ordered or obj.uid in visiting:
             return
-        owners = [] if is_adopted(found) else [by_uid[each.uid] for each in found.owners if each.uid in by_uid]
-        for earlier in (*owners, *adopted[found.uid]):
-            place(earlier, *below, found.uid)
-        placed[found.identity] = found
+        owners = [] if is_adopted(obj) else [by_uid[owner.uid] for owner in obj.owners if owner.uid in by_uid]
+        for dependency in (*owners, *adopted[obj.uid]):
+            visit(dependency, *visiting, obj.uid)
+        ordered[obj.identity] = obj
 
-    for each in staged:
-        place(each)
-    return list(placed.values())
+    for item in staged:
+        visit(item)
+    return list(ordered.values())
 
 
-def is_adopted(found: StoredObject) -> bool:
-    """Whether its owner finds and takes it over: then it is created before it, and without one.
+def is_adopted(obj: StoredObject) -> bool:
+    """Return whether the object should be created first, without owner references, for its owner to adopt.
 
-    A StatefulSet, or the operator of a database, would make new claims with empty disks. Those that are there it takes, if
-    nobody owns them: other tools restore them so, too.
+    A StatefulSet or database operator adopts existing unowned PVCs, and would otherwise create new ones with empty
+    volumes. Other backup tools restore PVCs the same way.
     """
-    if found.own_kind == "PersistentVolumeClaim":
-        return any(owner.kind != "Pod" for owner in found.owners)
-    return found.own_kind == "ReplicaSet" and any(owner.kind == "Deployment" for owner in found.owners)
+    if obj.own_kind == "PersistentVolumeClaim":
+        return any(owner.kind != "Pod" for owner in obj.owners)
+    return obj.own_kind == "ReplicaSet" and any(owner.kind == "Deployment" for owner in obj.owners)
 
 
-def claim_names(found: StoredObject) -> tuple[str, ...]:
-    """Return what the claims of a StatefulSet are called, one for each volume of each pod."""
-    if found.own_kind != "StatefulSet":
+def claim_names(obj: StoredObject) -> tuple[str, ...]:
+    """Return the names of a StatefulSet's PVCs, one per replica and volume claim template."""
+    if obj.own_kind != "StatefulSet":
         return ()
-    templates = found.body.parts(SPEC, Step(4, "volumeClaimTemplates"))
+    templates = obj.body.parts(SPEC, Step(4, "volumeClaimTemplates"))
     names = [name for part in templates if (name := part.text(METADATA, NAME))]
-    count = next(iter(found.body.numbers(SPEC, Step(1, "replicas"))), 1)
-    first = next(iter(found.body.numbers(SPEC, Step(11, "ordinals"), Step(1, "start"))), 0)
+    count = next(iter(obj.body.numbers(SPEC, Step(1, "replicas"))), 1)
+    first = next(iter(obj.body.numbers(SPEC, Step(11, "ordinals"), Step(1, "start"))), 0)
     ordinals = range(first, first + min(count, _MOST_PODS))
-    return tuple(f"{name}-{found.name}-{ordinal}" for ordinal in ordinals for name in names)
+    return tuple(f"{name}-{obj.name}-{ordinal}" for ordinal in ordinals for name in names)
 
 
-def finished_by(found: StoredObject) -> str:
-    """Return what says that an object's work is over, well or not, such as `status.phase: Succeeded`; empty: nothing does."""
-    if found.own_kind:
-        return _job(found) if found.own_kind == "Job" else ""
-    if (found.group, found.kind) in _LASTS:
+def finished_by(obj: StoredObject) -> str:
+    """Return evidence that the object is a finished task, such as `status.phase: Succeeded`, or an empty string.
+
+    A restored object has no status, so its controller would run the task again. Restoring it therefore needs approval.
+
+    Custom resources are classified heuristically by their completion times, phases and conditions. Long-running
+    resources typically report Ready, Running or Synced, and the exceptions are listed in `_LONG_RUNNING_KINDS`. They
+    can also fail, so `Failed` counts only if the kind or a start time suggests a task. Other ambiguous cases count as
+    finished, because an unnecessary approval is cheaper than running a migration twice.
+    """
+    if obj.own_kind:
+        return _job(obj) if obj.own_kind == "Job" else ""
+    if (obj.group, obj.kind) in _LASTS:
         return ""
-    if not found.body.is_json:
-        # OpenShift stores its own kinds as protobuf, and not all have a status as their third field.
-        phase = found.body.text(STATUS, PHASE) if (found.group, found.kind) == _BUILD else ""
+    if not obj.body.is_json:
+        # OpenShift stores its kinds as protobuf, and field 3 is not the status in all of them.
+        phase = obj.body.text(STATUS, PHASE) if (obj.group, obj.kind) == _BUILD else ""
         return f"status.phase: {phase}" if _plain(phase) in _DONE | _FAILED else ""
-    status = found.body.content.get("status")
-    return next(_signs(found, status), "") if isinstance(status, dict) else ""
+    status = obj.body.content.get("status")
+    return next(_signs(obj, status), "") if isinstance(status, dict) else ""
 
 
-def _job(found: StoredObject) -> str:
-    for each in found.body.parts(STATUS, _CONDITIONS):
-        if each.text(_CONDITION_TYPE) in ("Complete", "Failed") and each.text(_CONDITION_STATUS) == "True":
-            return f"condition {each.text(_CONDITION_TYPE)}"
-    return "status.completionTime" if found.body.has(STATUS, _COMPLETED) else ""
+def _job(obj: StoredObject) -> str:
+    for condition in obj.body.parts(STATUS, _CONDITIONS):
+        if condition.text(_CONDITION_TYPE) in ("Complete", "Failed") and condition.text(_CONDITION_STATUS) == "True":
+            return f"condition {condition.text(_CONDITION_TYPE)}"
+    return "status.completionTime" if obj.body.has(STATUS, _COMPLETED) else ""
 
 
-def _signs(found: StoredObject, status: Mapping[str, Any]) -> Iterator[str]:
-    """Yield each field that says that the work is over."""
-    said = status.get("conditions")
-    conditions = [each for each in said if isinstance(each, dict)] if isinstance(said, list) else []
-    if status.get("readyToUse") is True and _is_taken(found):
+def _signs(obj: StoredObject, status: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a description of each status field or condition that indicates a finished task."""
+    raw_conditions = status.get("conditions")
+    conditions = (
+        [condition for condition in raw_conditions if isinstance(condition, dict)]
+        if isinstance(raw_conditions, list)
+        else []
+    )
+    if status.get("readyToUse") is True and _is_taken(obj):
         yield "status.readyToUse"
-    is_alive = any(_plain(each.get("type")) in _LIVES and each.get("status") == "True" for each in conditions)
-    if is_alive and not _WORK.search(found.kind):  # Ansible's operators say `Running` of a restore for ever
+    is_running = any(
+        _plain(condition.get("type")) in _LIVES and condition.get("status") == "True" for condition in conditions
+    )
+    if is_running and not _WORK.search(obj.kind):  # Ansible operators leave `Running` set on finished restores
         return
     for name, value in status.items():
         if _ENDED_AT.fullmatch(name) and (value is True or (value and isinstance(value, str))):
             yield f"status.{name}"
-    over = _over(found, status)
+    terminal_phases = _over(obj, status)
     for path in (*_PHASES, *_PHASES_OF_WORK):
         value = _at(status, path)
-        if _plain(value) in (over if path in _PHASES else _DONE | _FAILED):
+        if _plain(value) in (terminal_phases if path in _PHASES else _DONE | _FAILED):
             yield f"status.{path}: {value}"
-    answers = _ANSWERS.get((found.group, found.kind), frozenset())
-    for each in conditions:
-        name = _plain(each.get("type"))
-        answer = each.get("status")
-        # Tekton says of a run that failed that it has not succeeded; while it runs, that is unknown.
-        is_end = name in _ENDS or (name == "failed" and name in over)
-        has_ended = is_end and (answer == "True" or (name == "succeeded" and answer == "False"))
-        if has_ended or (name == "ready" and _plain(each.get("reason")) in answers):
-            yield f"condition {each['type']}: {each.get('reason') or answer}"
+    final_reasons = _ANSWERS.get((obj.group, obj.kind), frozenset())
+    for condition in conditions:
+        name = _plain(condition.get("type"))
+        condition_status = condition.get("status")
+        # Tekton sets `Succeeded` to False for a failed run, and to Unknown for a run in progress.
+        is_terminal = name in _ENDS or (name == "failed" and name in terminal_phases)
+        has_finished = is_terminal and (
+            condition_status == "True" or (name == "succeeded" and condition_status == "False")
+        )
+        if has_finished or (name == "ready" and _plain(condition.get("reason")) in final_reasons):
+            yield f"condition {condition['type']}: {condition.get('reason') or condition_status}"
 
 
-def _over(found: StoredObject, status: Mapping[str, Any]) -> frozenset[str]:
-    """Return which words for a phase mean that an object's work is over."""
-    is_work = _WORK.search(found.kind) or any(value and _STARTED_AT.fullmatch(name) for name, value in status.items())
-    said_of_kind = _SAID_OF_WORK if is_work else frozenset[str]()
-    if _COPY.search(found.kind):
-        said_of_kind |= {"ready"}
-    return _DONE | said_of_kind | _OVER_BY_GROUP.get(found.group, frozenset())
+def _over(obj: StoredObject, status: Mapping[str, Any]) -> frozenset[str]:
+    """Return the normalized phase names that are terminal for this object."""
+    is_task = _WORK.search(obj.kind) or any(value and _STARTED_AT.fullmatch(name) for name, value in status.items())
+    kind_phases = _SAID_OF_WORK if is_task else frozenset[str]()
+    if _COPY.search(obj.kind):
+        kind_phases |= {"ready"}
+    return _DONE | kind_phases | _OVER_BY_GROUP.get(obj.group, frozenset())
 
 
-def _is_taken(found: StoredObject) -> bool:
-    """Whether a snapshot was taken of a disk: made again, it would have what the disk has by now."""
-    spec = found.body.content.get("spec")
+def _is_taken(obj: StoredObject) -> bool:
+    """Return whether recreating this volume snapshot object would take a new snapshot of the disk's current data."""
+    spec = obj.body.content.get("spec")
     source = spec.get("source") if isinstance(spec, dict) else None
     return not (isinstance(source, dict) and any(source.get(name) for name in _THERE_BEFORE))
 
@@ -304,6 +346,6 @@ def _at(status: Mapping[str, Any], path: str) -> Any:
     return value
 
 
-def _plain(word: object) -> str:
-    """Return a word as it is compared: PARTIALLY_FAILED is PartiallyFailed."""
-    return re.sub(r"[ _-]", "", word).lower() if isinstance(word, str) else ""
+def _plain(value: object) -> str:
+    """Normalize case and separators, so that `PARTIALLY_FAILED` and `PartiallyFailed` compare equal."""
+    return re.sub(r"[ _-]", "", value).lower() if isinstance(value, str) else ""

@@ -1,22 +1,9 @@
-"""What one value of etcd is as a Kubernetes object: its kind, its name, its metadata, and its body.
+"""Decodes etcd values as Kubernetes objects.
 
-- A value that begins with `k8s\0` is protobuf (runtime.Unknown: 1 is the type, 2 the object), one that begins with a
-  brace is JSON, and custom resources may be CBOR. All say their apiVersion and kind; the key says what the API calls
-  the collection, and nothing else is taken from it.
-- An encrypted value is an object too, as far as its key tells.
-- What is no object of the API (address ranges, the leases of the API servers, its marks) is none here.
-
-The fields of a body are read and cut by path, in protobuf and in JSON alike:
-- A step of a path has the number of the one and the name of the other; only the fields that rules speak of have a step
-  here.
-- A repeated field is met as often as it is there: a path leads to all of its parts.
-- Nothing is changed in place, and what is not cut stays to the byte.
-
-CBOR becomes the JSON document that it stands for:
-- Kubernetes writes texts and the names of fields as byte strings, and real bytes with a tag that says which text they
-  are in JSON (apimachinery, runtime/serializer/cbor).
-- What JSON has no word for was not written by an API server, and is a ValueError, as damaged bytes are. A few bytes
-  that stand for millions of values are, too.
+A value is protobuf (a `runtime.Unknown` envelope with the type in field 1 and the object in field 2), JSON or, for
+custom resources, CBOR. The API version and kind come from the value, and only the resource name comes from the key. An
+encrypted value is identified by its key alone. The API server's internal records, such as address ranges, master leases
+and marker keys, are not treated as objects.
 """
 
 from __future__ import annotations
@@ -31,25 +18,30 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, NamedTuple
 
+import cbor2
+
 from etcd_dr.domain.object_keys import ANY_PREFIX, ClusterKeys, KeyPlace, is_own_group
 from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, message_of, rewritten, signed
 
 SELF_DESCRIBED = b"\xd9\xd9\xf7"
-"""How such a value begins (RFC 8949, 3.4.6)."""
+"""The prefix of self-described CBOR (RFC 8949, section 3.4.6)."""
 _ENCODINGS = {21: lambda raw: urlsafe_b64encode(raw).rstrip(b"="), 22: b64encode, 23: b16encode}
-"""What bytes with a tag are in JSON (RFC 8949, 3.4.5.2)."""
+"""The JSON text encoding for each CBOR byte string tag (RFC 8949, section 3.4.5.2)."""
 _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(\.\d+)?(Z|[+-]\d\d:\d\d)")
 OWNER_SHAPE = {"kind": 1, "name": 3, "uid": 4, "apiVersion": 5, "controller": 6, "blockOwnerDeletion": 7}
-"""The fields of an owner reference by name (meta/v1, OwnerReference)."""
+"""Protobuf field numbers of meta/v1 OwnerReference."""
 _PROTOBUF = b"k8s\0"
 _GOING = re.compile(rb"\x4a[\x02-\x20]\x08", re.DOTALL)
 _ENCRYPTED = re.compile(rb"k8s:enc:([a-z]+):(v\d):([^:]*(?::[\w.+-]{2,63})*):", re.DOTALL)
-"""A key's name may hold colons, as those of rotated keys do: `aescbckey-2026-03-09T09:46:54+01:00`. What follows is binary,
-and looks like more of the name in one of some thousand values."""
+"""Matches the provider, version and key name at the start of an encrypted value.
+
+A key name can contain colons, as in `aescbckey-2026-03-09T09:46:54+01:00`. As a result, the first bytes of ciphertext
+are mistaken for part of the name about once in several thousand values.
+"""
 
 
 class Step(NamedTuple):
-    """One field: its number in protobuf, and its name in JSON."""
+    """A field of a Kubernetes object, identified by its protobuf number and its JSON name."""
 
     number: int
     name: str
@@ -63,7 +55,11 @@ STATUS = Step(3, "status")
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """A message of protobuf, whose `content` are its bytes, or a value of JSON. Methods raise Malformed."""
+    """An immutable protobuf message (as bytes) or JSON value whose fields are accessed by path.
+
+    A path through a repeated field matches every element. Edits return a copy and preserve all other fields byte for
+    byte. Methods raise Malformed if the protobuf data is invalid.
+    """
 
     content: Any
 
@@ -79,10 +75,10 @@ class Body:
         return next(_values(self.content, path), None) is not None
 
     def text(self, *path: Step) -> str:
-        """Return the text at a path, empty where there is none.
+        """Return the string at a path, or an empty string if it is absent.
 
-        Nor is there one where the path leads through something else than a message: the second field of a StorageClass is not
-        its spec, but the name of its provisioner.
+        The result is also empty if an intermediate field is not a message. For example, field 2 is usually the spec,
+        but in a StorageClass it is the provisioner name.
         """
         try:
             return next(self._texts(path), "")
@@ -98,85 +94,88 @@ class Body:
                 yield value if isinstance(value, str) else value.decode(errors="replace")
 
     def numbers(self, *path: Step) -> tuple[int, ...]:
-        found = (value for value in _values(self.content, path) if isinstance(value, int))
-        return tuple(found if self.is_json else map(signed, found))
+        integers = (value for value in _values(self.content, path) if isinstance(value, int))
+        return tuple(integers if self.is_json else map(signed, integers))
 
     def is_set(self, *path: Step) -> bool:
-        """Whether a yes or no at a path is yes."""
+        """Return whether the Boolean field at a path is true."""
         return 1 in self.numbers(*path)
 
     def entries(self, *path: Step) -> dict[str, str]:
-        """Return a map of texts."""
-        found: dict[str, str] = {}
+        """Return the string-to-string map at a path."""
+        entries: dict[str, str] = {}
         for value in _values(self.content, path):
             if isinstance(value, dict):
-                found |= {str(name): str(each) for name, each in value.items()}
+                entries |= {str(name): str(item) for name, item in value.items()}
             elif isinstance(value, bytes):
                 entry = message_of(value).texts
-                found[entry.get(1, b"").decode(errors="replace")] = entry.get(2, b"").decode(errors="replace")
-        return found
+                entries[entry.get(1, b"").decode(errors="replace")] = entry.get(2, b"").decode(errors="replace")
+        return entries
 
     def moment(self, *path: Step) -> datetime | None:
         for value in _values(self.content, path):
             seconds = dict(fields(value)).get(1) if isinstance(value, bytes) else None
             if isinstance(seconds, int) and 0 < seconds < 1 << 37:
                 return datetime.fromtimestamp(seconds, UTC)
-        found = _TIME.fullmatch(self.text(*path)) if self.is_json else None
+        match = _TIME.fullmatch(self.text(*path)) if self.is_json else None
         try:
-            return datetime.fromisoformat(f"{found[1]}{found[3]}").astimezone(UTC) if found else None
-        except (ValueError, OverflowError):  # a 31st of February
+            return datetime.fromisoformat(f"{match[1]}{match[3]}").astimezone(UTC) if match else None
+        except (ValueError, OverflowError):  # an invalid date, such as February 31
             return None
 
     def without(self, *path: Step, which: Callable[[Body], bool] = lambda _: True) -> Body:
-        """Return the body without the fields at a path, or those of them that `which` picks."""
+        """Return a copy without the values at a path that match `predicate`. By default, all values match."""
 
-        def cut(value: Any) -> Any:
+        def remove(value: Any) -> Any:
             if isinstance(value, list):
-                return [each for each in value if not which(Body(each))] or None
+                return [item for item in value if not which(Body(item))] or None
             return None if which(Body(value)) else value
 
-        return Body(_changed(self.content, path, cut))
+        return Body(_changed(self.content, path, remove))
 
     def without_entries(self, *path: Step, which: Callable[[str], bool]) -> Body:
-        """Return the body without those entries of a map whose names `which` picks."""
+        """Return a copy without the map entries whose keys match `predicate`."""
 
-        def cut(value: Any) -> Any:
+        def remove(value: Any) -> Any:
             if isinstance(value, dict):
-                return {name: each for name, each in value.items() if not which(name)} or None
+                return {name: item for name, item in value.items() if not which(name)} or None
             return None if isinstance(value, bytes) and which(Body(value).text(Step(1, ""))) else value
 
-        return Body(_changed(self.content, path, cut))
+        return Body(_changed(self.content, path, remove))
 
     def having(self, *path: Step, value: Any, shape: Mapping[str, int] | None = None) -> Body:
-        """Return the body with this at a path, in place of what was there: a text, a number, or a list of texts or of objects.
+        """Return a copy with the field at a path set to a string, a number, or a list of strings or objects.
 
-        `shape` numbers the fields of objects; others are left out. The last field of the path need not be there yet.
+        For objects, `field_numbers` gives the protobuf number of each field, and unlisted fields are dropped. The last
+        field of the path is created if necessary.
         """
         if shape is not None:
-            value = [{name: each[name] for name in shape if each.get(name) is not None} for each in value]
+            value = [{name: item[name] for name in shape if item.get(name) is not None} for item in value]
         if self.is_json:
             return Body(_changed(self.content, path, lambda _: None if value == [] else value, makes=True))
-        more = b"".join(
-            encoded_field(path[-1].number, _message(each, shape or {}))
-            for each in (value if isinstance(value, list) else [value])
+        encoded = b"".join(
+            encoded_field(path[-1].number, _message(item, shape or {}))
+            for item in (value if isinstance(value, list) else [value])
         )
-        kept = self.without(*path).content
+        remaining = self.without(*path).content
         if len(path) == 1:
-            return Body(kept + more)
-        return Body(_changed(kept, path[:-1], lambda inner: inner + more if isinstance(inner, bytes) else inner))
+            return Body(remaining + encoded)
+        return Body(
+            _changed(remaining, path[:-1], lambda inner: inner + encoded if isinstance(inner, bytes) else inner)
+        )
 
 
-def _message(value: Any, shape: Mapping[str, int]) -> Any:
-    """Return an object as a message, and any other value as it is."""
+def _message(value: Any, field_numbers: Mapping[str, int]) -> Any:
+    """Encode a dictionary as a protobuf message. Other values are returned unchanged."""
     if not isinstance(value, dict):
         return value
-    return b"".join(encoded_field(shape[name], each) for name, each in value.items())
+    return b"".join(encoded_field(field_numbers[name], item) for name, item in value.items())
 
 
 def _values(content: Any, path: Path) -> Iterator[Any]:
     if isinstance(content, list):
-        for each in content:
-            yield from _values(each, path)
+        for item in content:
+            yield from _values(item, path)
     elif not path:
         if content is not None:
             yield content
@@ -189,11 +188,14 @@ def _values(content: Any, path: Path) -> Iterator[Any]:
 
 
 def _changed(content: Any, path: Path, change: Callable[[Any], Any], *, makes: bool = False) -> Any:
-    """Return a body whose field at a path is changed; None takes it out. `makes`: in JSON also where it is missing."""
+    """Return a copy with `change` applied to the field at a path. The field is removed if `change` returns None.
+
+    If `create` is set, `change` is also applied to a missing JSON field at the end of the path.
+    """
     if isinstance(content, bytes):
         return rewritten(content, [step.number for step in path], change)
     if isinstance(content, list):
-        return [_changed(each, path, change, makes=makes) for each in content]
+        return [_changed(item, path, change, makes=makes) for item in content]
     name = path[0].name
     if not isinstance(content, dict) or (name not in content and not (makes and len(path) == 1)):
         return content
@@ -201,7 +203,7 @@ def _changed(content: Any, path: Path, change: Callable[[Any], Any], *, makes: b
     changed = _changed(inner, path[1:], change, makes=makes) if len(path) > 1 else change(inner)
     if changed is not None:
         return {**content, name: changed}
-    return {key: each for key, each in content.items() if key != name}
+    return {key: item for key, item in content.items() if key != name}
 
 
 NAME = Step(1, "name")
@@ -219,7 +221,7 @@ MANAGERS = Step(17, "managedFields")
 
 
 class Identity(NamedTuple):
-    """What an object is called. `group` is empty for the core kinds, `namespace` for those of the whole cluster."""
+    """Identifies an object. `group` is empty for core kinds, and `namespace` is empty for cluster-scoped kinds."""
 
     group: str
     kind: str
@@ -232,7 +234,7 @@ class Identity(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """An owner reference; `is_controller`: the owner makes and removes the object by itself."""
+    """An entry of `metadata.ownerReferences`."""
 
     api_version: str
     kind: str
@@ -246,16 +248,19 @@ class Owner:
         return group_of(self.api_version)
 
     def document(self) -> dict[str, Any]:
-        """Return it as the API has it."""
+        """Return the reference in the JSON format of the Kubernetes API."""
         flags = {"controller": self.is_controller, "blockOwnerDeletion": self.blocks_deletion}
-        named = {"apiVersion": self.api_version, "kind": self.kind, "name": self.name, "uid": self.uid}
-        return {**named, **{name: True for name, said in flags.items() if said}}
+        identity = {"apiVersion": self.api_version, "kind": self.kind, "name": self.name, "uid": self.uid}
+        return {**identity, **{name: True for name, is_set in flags.items() if is_set}}
 
 
 @dataclass(frozen=True)
 class StoredObject:
-    """An object as one revision has it. `resource` is its collection, such as `deployments`; `encrypted`: the provider and
-    key that would open it, and then the body is empty."""
+    """A Kubernetes object as stored at one etcd revision.
+
+    `resource` is the plural resource name, such as `deployments`. If the value is encrypted, `encrypted` contains the
+    provider and key name, and the body is empty.
+    """
 
     api_version: str
     kind: str
@@ -264,7 +269,7 @@ class StoredObject:
     revision: int = 0
     encrypted: str = ""
     place: tuple[str, str] = ("", "")
-    """Namespace and name by the key, for an encrypted one."""
+    """The namespace and name parsed from the etcd key. This is set only for encrypted objects."""
 
     @property
     def identity(self) -> Identity:
@@ -276,18 +281,20 @@ class StoredObject:
 
     @property
     def own_kind(self) -> str:
-        """Its kind, if that is one of Kubernetes itself; empty for a custom resource, which may be called the same: Knative has
-        a Service, Longhorn a Node."""
+        """The kind of a built-in object, or an empty string for a custom resource.
+
+        Custom resources can reuse built-in kind names. For example, Knative defines a Service and Longhorn a Node.
+        """
         return self.kind if is_own_group(self.group) else ""
 
     @property
     def own_resource(self) -> str:
-        """Its collection, likewise."""
+        """The resource name of a built-in object, or an empty string for a custom resource."""
         return self.resource if is_own_group(self.group) else ""
 
     @cached_property
     def _metadata(self) -> Body:
-        """The metadata, found once: a body may be a megabyte."""
+        """The metadata, cached because the body can be a megabyte in size."""
         return next(self.body.parts(METADATA), Body({}))
 
     @cached_property
@@ -312,35 +319,41 @@ class StoredObject:
 
     @cached_property
     def owners(self) -> tuple[Owner, ...]:
-        named = ("apiVersion", "kind", "name", "uid", "controller", "blockOwnerDeletion")
-        api, kind, name, uid, controls, blocks = (Step(OWNER_SHAPE[each], each) for each in named)
+        steps = {name: Step(number, name) for name, number in OWNER_SHAPE.items()}
         return tuple(
             Owner(
-                ref.text(api), ref.text(kind), ref.text(name), ref.text(uid), ref.is_set(controls), ref.is_set(blocks)
+                api_version=reference.text(steps["apiVersion"]),
+                kind=reference.text(steps["kind"]),
+                name=reference.text(steps["name"]),
+                uid=reference.text(steps["uid"]),
+                is_controller=reference.is_set(steps["controller"]),
+                blocks_deletion=reference.is_set(steps["blockOwnerDeletion"]),
             )
-            for ref in self._metadata.parts(OWNERS)
+            for reference in self._metadata.parts(OWNERS)
         )
 
     @property
     def edit(self) -> tuple[object, ...]:
-        """What changes when somebody edits the object, and not when a controller writes its status; a kind that counts no
-        generations has no status, so that each write is an edit."""
+        """A value that changes when the object is edited, but not when only its status is updated.
+
+        Kinds without a generation counter have no status, so every write to them counts as an edit.
+        """
         generation = next(iter(self._metadata.numbers(_GENERATION)), 0)
-        said = {name: value for name, value in self.annotations.items() if "kubernetes.io/" not in name}
-        return self.uid, generation or self.revision, self.labels, said
+        user_annotations = {name: value for name, value in self.annotations.items() if "kubernetes.io/" not in name}
+        return self.uid, generation or self.revision, self.labels, user_annotations
 
     @property
     def last_write(self) -> tuple[str, datetime | None]:
-        """Return which program wrote it last, and when, as far as it says."""
-        written = [
-            (each.moment(Step(4, "time")), each.text(Step(1, "manager"))) for each in self._metadata.parts(MANAGERS)
+        """The most recent field manager and the time of its write. Defaults to an empty name and the creation time."""
+        writes = [
+            (item.moment(Step(4, "time")), item.text(Step(1, "manager"))) for item in self._metadata.parts(MANAGERS)
         ]
-        at, manager = max(((at, name) for at, name in written if at is not None), default=(self.created_at, ""))
+        at, manager = max(((at, name) for at, name in writes if at is not None), default=(self.created_at, ""))
         return manager, at
 
     @property
     def controller(self) -> Owner | None:
-        """The owner that makes this object by itself; None: it has none."""
+        """The controlling owner, or None if the object has no controller."""
         return next((owner for owner in self.owners if owner.is_controller), None)
 
     @property
@@ -349,14 +362,13 @@ class StoredObject:
 
     @property
     def is_going(self) -> bool:
-        """Whether its deletion had begun."""
         return self._metadata.has(DELETION)
 
     def with_body(self, body: Body) -> StoredObject:
         return replace(self, body=body)
 
     def encoded(self, *, api_version: str = "") -> bytes:
-        """Return what the API takes: the bytes as they were stored, with another version in them where one is named."""
+        """Encode the object as an API request body, optionally overriding its API version."""
         version = api_version or self.api_version
         if self.body.is_json:
             return json.dumps({**self.body.content, "apiVersion": version, "kind": self.kind}).encode()
@@ -365,54 +377,62 @@ class StoredObject:
 
 
 def group_of(api_version: str) -> str:
-    """Return the group of an apiVersion such as `apps/v1`; empty for `v1`."""
+    """Return the group of an API version such as `apps/v1`, or an empty string for `v1`."""
     return api_version.rpartition("/")[0]
 
 
 def read_object(key: bytes, value: bytes, *, revision: int = 0, keys: ClusterKeys = ANY_PREFIX) -> StoredObject | None:
-    """Return the object of a key and its value; None for what is no object of these `keys`. Damaged bytes are none, too."""
-    place = keys.place_of(key)
-    if place is None:
+    """Decode an etcd value. Return None if it is corrupt or is not an object of the cluster that `keys` describes."""
+    parsed_key = keys.place_of(key)
+    if parsed_key is None:
         return None
     try:
         if value.startswith(_PROTOBUF):
             envelope = message_of(value[len(_PROTOBUF) :]).texts
-            said = message_of(envelope.get(1, b"")).texts
-            return _named(said.get(1, b"").decode(), said.get(2, b"").decode(), envelope.get(2, b""), place, revision)
+            type_meta = message_of(envelope.get(1, b"")).texts
+            return _named(
+                type_meta.get(1, b"").decode(),
+                type_meta.get(2, b"").decode(),
+                envelope.get(2, b""),
+                parsed_key,
+                revision,
+            )
         if value.startswith((b"{", SELF_DESCRIBED)):
             document = json.loads(value) if value.startswith(b"{") else _document_from_cbor(value)
-            return _named(document.get("apiVersion"), document.get("kind"), document, place, revision)
+            return _named(document.get("apiVersion"), document.get("kind"), document, parsed_key, revision)
     except (Malformed, ValueError, RecursionError):
         return None
-    sealed = _ENCRYPTED.match(value)
-    if sealed is None:
+    match = _ENCRYPTED.match(value)
+    if match is None:
         return None
-    provider = sealed[1].decode()
-    key_name = sealed[3].decode(errors="replace")
-    return sealed_object(place, f"{provider} {key_name}", revision=revision)
+    provider = match[1].decode()
+    key_name = match[3].decode(errors="replace")
+    return sealed_object(parsed_key, f"{provider} {key_name}", revision=revision)
 
 
 def may_be_going(value: bytes) -> bool:
-    """Whether an object may have a deletionTimestamp, told in a hundredth of the time that reading it takes.
+    """Return whether the value might contain a `deletionTimestamp`. This is about 100 times faster than decoding it.
 
-    In protobuf that is field 9 of its metadata, a message that begins with its field 1.
+    For protobuf, the check searches for the bytes of field 9 containing a message that starts with field 1.
     """
     return _GOING.search(value) is not None if value.startswith(_PROTOBUF) else b"deletionTimestamp" in value
 
 
 def is_mark(key: bytes, value: bytes) -> bool:
-    """Whether a value below one of `keys.MARKS` is a Namespace, and no resource of a definition that is called the same."""
-    found = read_object(key, value)
-    return found is None or bool(found.encrypted) or found.own_kind == "Namespace"
+    """Return whether the value at a cluster marker key could be a Namespace, and not a similarly named custom
+    resource.
+    """
+    obj = read_object(key, value)
+    return obj is None or bool(obj.encrypted) or obj.own_kind == "Namespace"
 
 
-def sealed_object(place: KeyPlace, encrypted: str, *, revision: int = 0) -> StoredObject:
-    """Return what the key tells of an object that stays closed. `encrypted` as in StoredObject."""
-    namespace, name = ("", *place.rest)[-2:]
+def sealed_object(parsed_key: KeyPlace, encrypted: str, *, revision: int = 0) -> StoredObject:
+    """Build a placeholder for an encrypted object from its key. `encrypted` is the provider and encryption key name."""
+    namespace, name = ("", *parsed_key.rest)[-2:]
     return StoredObject(
-        api_version=f"{place.group}/" if place.group else "",
-        kind=_singular(place.resource),
-        resource=place.resource,
+        api_version=f"{parsed_key.group}/" if parsed_key.group else "",
+        kind=_singular(parsed_key.resource),
+        resource=parsed_key.resource,
         body=Body({}),
         revision=revision,
         encrypted=encrypted,
@@ -420,59 +440,63 @@ def sealed_object(place: KeyPlace, encrypted: str, *, revision: int = 0) -> Stor
     )
 
 
-def _named(api_version: Any, kind: Any, content: Any, place: KeyPlace, revision: int) -> StoredObject | None:
-    """Return an object that says what it is, and whose names fit into a path, as the API server demands
-    (path.ValidatePathSegmentName)."""
+def _named(api_version: Any, kind: Any, content: Any, parsed_key: KeyPlace, revision: int) -> StoredObject | None:
+    """Build an object, or return None if its type or name is invalid.
+
+    The API server requires names to be valid URL path segments (path.ValidatePathSegmentName).
+    """
     if not isinstance(api_version, str) or not isinstance(kind, str) or not kind:
         return None
-    found = StoredObject(api_version, kind, place.resource, Body(content), revision)
-    names = (found.name, found.namespace)
-    return (
-        found if found.name and not any(name in (".", "..") or "/" in name or "%" in name for name in names) else None
-    )
+    obj = StoredObject(api_version, kind, parsed_key.resource, Body(content), revision)
+    names = (obj.name, obj.namespace)
+    if not obj.name or any(name in (".", "..") or "/" in name or "%" in name for name in names):
+        return None
+    return obj
 
 
 def _singular(resource: str) -> str:
-    """Return the best guess at a kind, for an object that cannot be read."""
-    usual = {"configmaps": "ConfigMap", "endpoints": "Endpoints", "secrets": "Secret"}
-    for plural, single in (("ies", "y"), ("sses", "ss"), ("s", "")):
+    """Guess the kind of an encrypted object from its plural resource name."""
+    known_kinds = {"configmaps": "ConfigMap", "endpoints": "Endpoints", "secrets": "Secret"}
+    for plural, singular in (("ies", "y"), ("sses", "ss"), ("s", "")):
         if resource.endswith(plural):
-            return usual.get(resource, (resource.removesuffix(plural) + single).capitalize())
+            return known_kinds.get(resource, (resource.removesuffix(plural) + singular).capitalize())
     return resource.capitalize()
 
 
 def _document_from_cbor(value: bytes) -> dict[str, Any]:
-    """Return the document of a value that begins as described. Raises ValueError."""
-    import cbor2  # noqa: PLC0415 - hardly any cluster has such values
+    """Convert a self-described CBOR value to the equivalent JSON document.
 
+    Kubernetes writes strings and field names as byte strings, and tags binary data with its JSON encoding
+    (apimachinery, runtime/serializer/cbor). Raises ValueError if the value is corrupt, has no JSON equivalent or
+    expands excessively through shared references.
+    """
     try:
         decoded = cbor2.loads(value[len(SELF_DESCRIBED) :])
     except (cbor2.CBORError, ArithmeticError, TypeError) as error:
         raise ValueError(f"invalid CBOR: {error}") from error
     document = _Translation(left=len(value)).json_of(decoded)
     if not isinstance(document, dict):
-        raise ValueError("the CBOR value is not an object")  # noqa: TRY004 - the bytes are damaged, not the call
+        raise ValueError("the CBOR value is not an object")  # noqa: TRY004 - the data is invalid, not the argument type
     return document
 
 
 class _Translation:
     def __init__(self, *, left: int) -> None:
-        self._left = left  # each value takes a byte at least, unless others refer to it
+        # Without shared references, a document cannot contain more values than bytes.
+        self._left = left
 
     def json_of(self, value: Any) -> Any:
         self._left -= 1
         if self._left < 0:
             raise ValueError("the CBOR document exceeds the expansion limit")
         if isinstance(value, Mapping):
-            return {_text(name): self.json_of(each) for name, each in value.items()}
+            return {_text(name): self.json_of(item) for name, item in value.items()}
         if isinstance(value, list | tuple):
-            return [self.json_of(each) for each in value]
+            return [self.json_of(item) for item in value]
         return _scalar(value)
 
 
 def _scalar(value: Any) -> Any:
-    import cbor2  # noqa: PLC0415 - as above
-
     if isinstance(value, cbor2.CBORTag) and value.tag in _ENCODINGS and isinstance(value.value, bytes):
         return _ENCODINGS[value.tag](value.value).decode()
     if isinstance(value, bytes | str):

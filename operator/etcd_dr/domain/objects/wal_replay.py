@@ -1,28 +1,21 @@
-"""Carry out what a member's log asked for, without etcd: which revision each write got, and what it did to the keys.
+"""Replays an etcd write-ahead log (WAL) to reconstruct key changes and their revisions without running etcd.
 
-The log says what was asked for, not what came of it: etcd may have refused it. Each request that changes something
-takes the next revision (mvcc/kvstore_txn.go, End).
+The WAL records requests but not their results, and only a request that changes a key consumes a revision
+(mvcc/kvstore_txn.go, End). Most Kubernetes writes are transactions that compare a key's modification revision
+(storage/etcd3/store.go and compact.go), so later requests reveal the results of earlier ones:
 
-**What a request does** (`KeyStates`) depends on the keys as they are. It is judged before it is carried out: True, it
-writes; False, it does not; None, what is known does not tell.
-- All conditions of a transaction are looked at before any of it is carried out (etcdserver/apply.go, compareToPath). A
-  key that is not there has zeros to compare, and no value at all.
-- Beside conditions, etcd refuses what names a lease that is gone, keeps the value of a key that is not there, or comes
-  while an alarm is raised.
+1. Find anchors, which are puts with a known revision. If a transaction expects revision N of a key, the preceding put
+   created revision N. A database record with the same key and value also identifies a put's revision. This covers
+   nearly all writes.
+2. Find rejected requests. A transaction failed if it expects a revision that was already replaced, or tries to create a
+   key that exists.
+3. Drop inconsistent anchors. There must be at least as many requests as revisions between two anchors.
+4. Replay the requests between anchors. If their count equals the number of revisions, all of them wrote. Otherwise,
+   evaluate each against the known key state, and use the count to resolve the rest. If a result is still unknown, the
+   affected keys are marked uncertain until their next write.
 
-**Which revision it got** (`follow`) is told by later requests: most writes of Kubernetes are transactions that name the
-revision which their key must have, and some of them come too late (storage/etcd3/store.go and compact.go).
-1. Anchors. Where a transaction names revision N of a key, the put before it made that revision. Where the database
-   still has a record with the key and value of a put, that put has its revision. Nearly every write is found so.
-2. Refusals. A revision is replaced once: whatever names it again, or an older one, came too late. What would create a
-   key that is there was refused, too.
-3. Anchors that contradict the others are dropped: between two there are as many requests as revisions, or more.
-4. Between two anchors all requests wrote if their number fits. Else each is judged by the state that is known by then,
-   and what remains open is decided by the number. What even that leaves open is no version of anything: its keys are in
-   doubt until they are written again.
-
-Where nothing is known of the time before the log, the first writes count back from the first anchor; without any,
-revisions are in the right order and no more.
+If the starting revision is unknown, revisions are counted backward from the first anchor. Without any anchor, only
+their order is reliable.
 """
 
 from __future__ import annotations
@@ -58,11 +51,11 @@ _COMPARED = {
     CompareResult.NOT_EQUAL: operator.ne,
 }
 Stored = Mapping[tuple[bytes, int], int]
-"""Revisions of the database's records, by key and Python's hash of the value."""
+"""Maps (key, Python hash of the value) to the revision of the matching database record."""
 
 
 class Life(NamedTuple):
-    """A key that is alive, as it was written last. `created` and `version` are UNKNOWN where that was before the log."""
+    """The latest state of an existing key. `created` and `version` are UNKNOWN if the key predates the WAL."""
 
     revision: int
     created: int
@@ -72,7 +65,7 @@ class Life(NamedTuple):
 
 
 class KeyChange(NamedTuple):
-    """What one revision did to one key. `life` None: it was deleted, or, where that is not certain, perhaps written."""
+    """A change to one key at one revision. `state` is None if the key was deleted or the change is uncertain."""
 
     revision: int
     key: bytes
@@ -82,16 +75,20 @@ class KeyChange(NamedTuple):
 
 @dataclass(slots=True)
 class Trial:
-    """Whether what is tried stays."""
+    """The handle of a `KeyStates.transaction` block. Set `should_commit` to keep the changes."""
 
     stays: bool = False
 
 
 class KeyStates:
-    """The state of all keys.
+    """A model of etcd's keys, leases and alarms during WAL replay.
 
-    `known` has the keys of which something is known: None where they are not there. `knows_all`: what is not in it is not
-    there either.
+    `known` maps each key to its state, or to None if the key is known not to exist. If `is_complete` is true, keys that
+    are missing from `known` do not exist either.
+
+    As in etcd, all conditions of a transaction are evaluated before any operation runs (etcdserver/apply.go,
+    compareToPath). A missing key has no value, and its numeric fields compare as zero. A put is rejected if it uses a
+    revoked lease, reuses the value of a missing key or arrives while an alarm is active.
     """
 
     def __init__(self, known: dict[bytes, Life | None], *, knows_all: bool) -> None:
@@ -102,22 +99,22 @@ class KeyStates:
         self._ended: set[int] = set()
         self._alarms: set[tuple[int, int]] = set()
         self._before: dict[bytes, tuple[bool, Life | None, bool]] | None = None
-        for key, life in known.items():
-            if life is not None and life.lease:
-                self._leased[life.lease].add(key)
+        for key, state in known.items():
+            if state is not None and state.lease:
+                self._leased[state.lease].add(key)
 
     def judge(self, step: Step) -> bool | None:
-        """Say whether a request writes anything; None: that cannot be told."""
+        """Return whether a request would change any key, or None if the known state is insufficient to decide."""
         if isinstance(step, Put):
             return self._judge_put(step)
         if isinstance(step, Delete | Revoke):
             return self._judge_deletion(step)
         if not isinstance(step, Txn):
             return False
-        if (holds := self._hold(step.conditions)) is not None:
-            return _any(map(self.judge, step.then if holds else step.otherwise))
-        either = {_any(map(self.judge, branch)) for branch in (step.then, step.otherwise)}
-        return False if either == {False} else None
+        if (conditions_met := self._hold(step.conditions)) is not None:
+            return _any(map(self.judge, step.then if conditions_met else step.otherwise))
+        branch_results = {_any(map(self.judge, branch)) for branch in (step.then, step.otherwise)}
+        return False if branch_results == {False} else None
 
     def _judge_deletion(self, step: Delete | Revoke) -> bool | None:
         if any(kind != _NO_SPACE for _, kind in self._alarms):
@@ -136,114 +133,128 @@ class KeyStates:
         return False if self._is_gone(put.key) else None
 
     def _is_gone(self, key: bytes) -> bool:
-        """Whether a key is known not to be there."""
         return self.known[key] is None if key in self.known else self.knows_all and key not in self._doubtful
 
     def _hold(self, conditions: Iterable[Compare]) -> bool | None:
-        """Say whether all conditions hold; None: that cannot be told."""
-        answers = {self._holds(each) for each in conditions}
-        return False if False in answers else None if None in answers else True
+        """Return whether all conditions are true, or None if that cannot be determined."""
+        results = {self._holds(condition) for condition in conditions}
+        if False in results:
+            return False
+        return None if None in results else True
 
     def _holds(self, condition: Compare) -> bool | None:
         key, target, relation, number, is_range = condition
-        life = self.known.get(key)
+        state = self.known.get(key)
         if (
             is_range
             or relation not in _COMPARED
             or target > CompareTarget.LEASE
-            or (life is None and not self._is_gone(key))
+            or (state is None and not self._is_gone(key))
         ):
             return None
         if target == CompareTarget.VALUE:
-            if life is None:
+            if state is None:
                 return False
             if relation in (CompareResult.GREATER, CompareResult.LESS):
-                return None  # of a value there is only a hash
-            actual = life.put.digest
+                return None  # only a hash of the value is available, so it cannot be ordered
+            actual = state.put.digest
         else:
-            actual = 0 if life is None else (life.version, life.created, life.revision, 0, life.lease)[target]
+            actual = 0 if state is None else (state.version, state.created, state.revision, 0, state.lease)[target]
             if actual == UNKNOWN and target != CompareTarget.LEASE:
                 return None
         return bool(_COMPARED[CompareResult(relation)](actual, number))
 
     def carry_out(self, step: Step, revision: int) -> list[KeyChange]:
-        """Do what a request does that is known to write, at a revision, and return it."""
-        taken = self._taken(step)
-        if len(taken) == 1 and isinstance(taken[0], Put):
-            return [self._write(taken[0], revision)]
+        """Apply a request that is known to have written at `revision`, and return the resulting key changes."""
+        operations = self._taken(step)
+        if len(operations) == 1 and isinstance(operations[0], Put):
+            return [self._write(operations[0], revision)]
         changes: list[KeyChange] = []
-        for each in taken:
-            if isinstance(each, Put):
-                changes.append(self._write(each, revision))
-            elif isinstance(each, Delete | Revoke):
-                going = sorted(self._going(each))
-                if not going and isinstance(each, Delete) and not each.end and not self._is_gone(each.key):
-                    going = [each.key]
-                for key in going:
+        for operation in operations:
+            if isinstance(operation, Put):
+                changes.append(self._write(operation, revision))
+            elif isinstance(operation, Delete | Revoke):
+                deleted_keys = sorted(self._going(operation))
+                if (
+                    not deleted_keys
+                    and isinstance(operation, Delete)
+                    and not operation.end
+                    and not self._is_gone(operation.key)
+                ):
+                    deleted_keys = [operation.key]
+                for key in deleted_keys:
                     self._set(key, None)
                     changes.append(KeyChange(revision, key, None))
         self.pass_by(step)
         return changes
 
     def _taken(self, step: Step) -> Sequence[Step]:
-        """Return the single steps of the branches that are taken, of a request that is known to write."""
+        """Return the operations in the executed branches of a request that is known to have written."""
         if not isinstance(step, Txn):
             return [step]
         if step.otherwise and (not step.then or self._hold(step.conditions) is False):
             branch = step.otherwise
         else:
             branch = step.then
-            # They were met, and so something is known of their keys.
+            # The conditions were true, so a comparison with zero shows that the key did not exist.
             for key, target, relation, number, _ in step.conditions:
                 is_absent = number == 0 and relation == CompareResult.EQUAL and target <= CompareTarget.MOD
                 if is_absent and key not in self.known:
                     self._set(key, None)
         if len(branch) == 1 and isinstance(branch[0], Put):
             return branch
-        return [inner for each in branch for inner in self._taken(each)]
+        return [inner for operation in branch for inner in self._taken(operation)]
 
     def _write(self, put: Put, revision: int) -> KeyChange:
-        before = self.known.get(put.key)
-        if before is None:
-            created, version, lease = (revision, 1, 0) if self._is_gone(put.key) else (UNKNOWN, UNKNOWN, 0)
+        previous = self.known.get(put.key)
+        if previous is None:
+            is_new = self._is_gone(put.key)
+            created = revision if is_new else UNKNOWN
+            version = 1 if is_new else UNKNOWN
+            lease = 0
         else:
-            created = before.created
-            version = before.version
-            lease = before.lease
-            version += version != UNKNOWN
+            created = previous.created
+            version = previous.version
+            lease = previous.lease
+            if version != UNKNOWN:
+                version += 1
             if put.size_bytes < 0:
-                put = put._replace(place=before.put.place, size_bytes=before.put.size_bytes, digest=before.put.digest)
-        life = Life(revision, created, version, lease if put.lease is None else put.lease, put)
-        self._set(put.key, life)
-        if life.lease:
-            self._leased[life.lease].add(put.key)
-        return KeyChange(revision, put.key, life)
+                put = put._replace(
+                    place=previous.put.place, size_bytes=previous.put.size_bytes, digest=previous.put.digest
+                )
+        state = Life(revision, created, version, lease if put.lease is None else put.lease, put)
+        self._set(put.key, state)
+        if state.lease:
+            self._leased[state.lease].add(put.key)
+        return KeyChange(revision, put.key, state)
 
     def _going(self, step: Delete | Revoke) -> Iterator[bytes]:
-        """Yield the keys that are known to be there and go."""
+        """Yield the known keys that a deletion or lease revocation removes."""
         if isinstance(step, Revoke):
             for key in self._leased.get(step.lease, ()):
-                if (life := self.known.get(key)) is not None and life.lease == step.lease:
+                if (state := self.known.get(key)) is not None and state.lease == step.lease:
                     yield key
         elif not step.end:
             if self.known.get(step.key) is not None:
                 yield step.key
         else:
-            for key, life in self.known.items():
-                if life is not None and key >= step.key and (step.end == _ALL or key < step.end):
+            for key, state in self.known.items():
+                if state is not None and key >= step.key and (step.end == _ALL or key < step.end):
                     yield key
 
     def pass_by(self, step: Step) -> None:
-        """Take in what a request changes beside the keys: leases and alarms."""
         if isinstance(step, Grant):
             self._ended.discard(step.lease)
         elif isinstance(step, Revoke):
             self._ended.add(step.lease)
         elif isinstance(step, AlarmRequest):
-            (self._alarms.add if step.is_raised else self._alarms.discard)((step.member, step.kind))
+            if step.is_raised:
+                self._alarms.add((step.member, step.kind))
+            else:
+                self._alarms.discard((step.member, step.kind))
 
     def doubt(self, step: Step, revision: int) -> list[KeyChange]:
-        """Forget the keys that a request has changed perhaps, and return them."""
+        """Discard the state of the keys that a request may have changed, and return an uncertain change for each."""
         keys = sorted(set(keys_of(step)))
         for key in keys:
             self._remember(key)
@@ -253,33 +264,36 @@ class KeyStates:
 
     @contextmanager
     def tried(self) -> Iterator[Trial]:
-        """Take back afterwards whatever is carried out inside, unless the trial says that it stays."""
-        ended = set(self._ended)
+        """Roll back all changes made in the `with` block unless the caller sets `should_commit` on the handle."""
+        revoked_leases = set(self._ended)
         alarms = set(self._alarms)
         self._before = {}
-        trial = Trial()
+        transaction = Trial()
         try:
-            yield trial
+            yield transaction
         finally:
-            before = self._before
+            undo_log = self._before
             self._before = None
-            if trial.stays:
-                before = {}
-                ended = self._ended
+            if transaction.stays:
+                undo_log = {}
+                revoked_leases = self._ended
                 alarms = self._alarms
-            for key, (was_known, life, was_doubtful) in before.items():
+            for key, (was_known, state, was_uncertain) in undo_log.items():
                 if was_known:
-                    self.known[key] = life
+                    self.known[key] = state
                 else:
                     self.known.pop(key, None)
-                (self._doubtful.add if was_doubtful else self._doubtful.discard)(key)
-            self._ended = ended
+                if was_uncertain:
+                    self._doubtful.add(key)
+                else:
+                    self._doubtful.discard(key)
+            self._ended = revoked_leases
             self._alarms = alarms
 
-    def _set(self, key: bytes, life: Life | None) -> None:
+    def _set(self, key: bytes, state: Life | None) -> None:
         if self._before is not None:
             self._remember(key)
-        self.known[key] = life
+        self.known[key] = state
         if self._doubtful:
             self._doubtful.discard(key)
 
@@ -289,28 +303,33 @@ class KeyStates:
 
 
 def singles_of(step: Step) -> Iterator[Step]:
-    """Yield what a request may do, in whichever branch."""
-    for each in (*step.then, *step.otherwise) if isinstance(step, Txn) else ():
-        yield from singles_of(each)
-    if not isinstance(step, Txn):
+    """Yield the individual operations of a request, including both branches of a transaction."""
+    if isinstance(step, Txn):
+        for operation in (*step.then, *step.otherwise):
+            yield from singles_of(operation)
+    else:
         yield step
 
 
 def keys_of(step: Step) -> Iterator[bytes]:
-    """Yield the keys that a request names to write or delete, in whichever branch."""
-    return (each.key for each in singles_of(step) if isinstance(each, Put | Delete))
+    """Yield the keys of all puts and deletes in a request, including both branches of a transaction."""
+    return (operation.key for operation in singles_of(step) if isinstance(operation, Put | Delete))
 
 
-def _any(answers: Iterable[bool | None]) -> bool | None:
-    found = set(answers)
-    return True if True in found else None if None in found else False
+def _any(results: Iterable[bool | None]) -> bool | None:
+    """Return the logical OR of the results, treating None as unknown."""
+    distinct = set(results)
+    if True in distinct:
+        return True
+    return None if None in distinct else False
 
 
 @dataclass(slots=True)
 class Followed:
-    """What a stretch of the log did, in order. `begin` and `end` are the revisions before and after it.
+    """The ordered key changes from a WAL replay, with the revisions before and after them.
 
-    `is_exact`: they are etcd's own numbers. `undecided` counts the requests that may have written or not.
+    `is_exact` is true if the revision numbers are known to match etcd's. `undecided` counts the put requests whose
+    result could not be determined.
     """
 
     changes: list[KeyChange] = field(default_factory=list)
@@ -328,56 +347,70 @@ def follow(
     end: int | None = None,
     stored: Callable[[], Stored] = dict,
 ) -> Followed:
-    """Return what requests did. `begin` and `end` are the revisions before and after them, where they are known.
+    """Replay WAL requests, updating `keys` in place, and return the changes.
 
-    `keys` is the state before them, and becomes that after them. `stored` is asked only where it is needed.
+    Pass the revisions before and after the requests as `start_revision` and `end_revision` if they are known.
+    `load_revisions` is called only if the key state alone cannot determine every result.
     """
     for alarm in _raised_before(steps):
         keys.pass_by(alarm)
     if keys.knows_all and begin is not None:
-        stretch = _Stretch(steps, keys, frozenset(place for place, step in enumerate(steps) if _may_write(step)))
-        if stretch.follow_all(after=begin, before=end):
-            return replace(stretch.followed, begin=begin)
-    names = _Names(steps)
-    found = _find_stored(steps, stored(), names.refused)
-    writers = [place for place, step in enumerate(steps) if place not in names.refused and _may_write(step)]
-    marks = _sound_marks(names.anchors | found, writers, begin=begin, end=end, count=len(steps))
-    marked = {place for place, _ in marks}
-    # A put whose revision is not the one that was seen behind it, by a request that then wrote, wrote nothing itself.
-    unseen = {place for place, by in names.seen_by.items() if place not in marked and by in marked}
-    stretch = _Stretch(steps, keys, frozenset(writers) - unseen)
-    followed = stretch.followed
-    followed.is_exact = bool(marks)
+        replayer = _Stretch(steps, keys, frozenset(index for index, step in enumerate(steps) if _may_write(step)))
+        if replayer.follow_all(after=begin, before=end):
+            return replace(replayer.followed, begin=begin)
+
+    inference = _Names(steps)
+    database_anchors = _find_stored(steps, stored(), inference.refused)
+    writers = [index for index, step in enumerate(steps) if index not in inference.refused and _may_write(step)]
+    anchors = _sound_marks(inference.anchors | database_anchors, writers, begin=begin, end=end, count=len(steps))
+    anchored = {index for index, _ in anchors}
+    # If a later successful transaction observed a revision that a put cannot have created, that put did not write.
+    failed_puts = {
+        index for index, observer in inference.seen_by.items() if index not in anchored and observer in anchored
+    }
+    replayer = _Stretch(steps, keys, frozenset(writers) - failed_puts)
+    replay = replayer.followed
+    replay.is_exact = bool(anchors)
+
     first = len(steps)
-    if not marks or marks[0][0] >= 0:
-        first, revision = marks[0] if marks else (first, None)
-        followed.begin = stretch.fill_first(first, before=revision)
+    if not anchors:
+        replay.begin = replayer.fill_first(first, before=None)
+    elif anchors[0][0] >= 0:
+        first, revision = anchors[0]
+        replay.begin = replayer.fill_first(first, before=revision)
     else:
-        followed.begin = marks[0][1]
-    following: list[tuple[int, int | None]] = [*marks[1:], (len(steps), None)]
-    for (place, revision), (next_place, next_revision) in zip(marks, following, strict=False):
-        if 0 <= place < len(steps):
-            # What a later request saw may as well have been written right before the log, and the first one refused.
-            is_open = (
-                place == first and place not in found and isinstance(steps[place], Txn) and not _any_certain(followed)
+        replay.begin = anchors[0][1]
+    next_anchors: list[tuple[int, int | None]] = [*anchors[1:], (len(steps), None)]
+    for (index, revision), (next_index, next_revision) in zip(anchors, next_anchors, strict=False):
+        if 0 <= index < len(steps):
+            # The first anchor is ambiguous. Its revision may have been written just before the WAL starts, in which
+            # case this transaction was rejected.
+            is_uncertain = (
+                index == first
+                and index not in database_anchors
+                and isinstance(steps[index], Txn)
+                and not _any_certain(replay)
             )
-            followed.changes += (keys.doubt if is_open else keys.carry_out)(steps[place], revision)
-        stretch.fill(place + 1, next_place, after=revision, before=next_revision)
-    followed.end = followed.end if end is None else end
-    return followed
+            if is_uncertain:
+                replay.changes += keys.doubt(steps[index], revision)
+            else:
+                replay.changes += keys.carry_out(steps[index], revision)
+        replayer.fill(index + 1, next_index, after=revision, before=next_revision)
+    replay.end = replay.end if end is None else end
+    return replay
 
 
-def _any_certain(followed: Followed) -> bool:
-    return any(each.is_certain for each in followed.changes)
+def _any_certain(replay: Followed) -> bool:
+    return any(change.is_certain for change in replay.changes)
 
 
 def _raised_before(steps: Sequence[Step]) -> list[AlarmRequest]:
-    """Return the alarms that were raised before the first request: those whose end comes before any beginning."""
+    """Return the alarms that were active at the start of the WAL, which are those first mentioned by a disarm."""
     first: dict[tuple[int, int], AlarmRequest] = {}
     for step in steps:
         if isinstance(step, AlarmRequest):
             first.setdefault((step.member, step.kind), step)
-    return [each._replace(is_raised=True) for each in first.values() if not each.is_raised]
+    return [alarm._replace(is_raised=True) for alarm in first.values() if not alarm.is_raised]
 
 
 def _may_write(step: Step) -> bool:
@@ -385,10 +418,10 @@ def _may_write(step: Step) -> bool:
 
 
 class _Names:
-    """What requests say of the ones before them, by the revisions and versions that they name.
+    """Infers the results of requests from the revisions and versions that later transactions compare.
 
-    `anchors` are revisions by the place of the put that made them, `seen_by` has the places of those that name them, and
-    `refused` of what surely came too late.
+    Requests are identified by their index. `anchors` maps a put to the revision that it created, and `observed_by` maps
+    it to the transaction that compared that revision. `rejected` contains the requests that definitely failed.
     """
 
     def __init__(self, steps: Sequence[Step]) -> None:
@@ -400,125 +433,148 @@ class _Names:
         self._there: set[bytes] = set()
         self._seen: set[bytes] = set()
         self._leased: set[bytes] = set()
-        alarms = {(each.member, each.kind) for each in _raised_before(steps)}
-        for place, step in enumerate(steps):
+        alarms = {(alarm.member, alarm.kind) for alarm in _raised_before(steps)}
+        for index, step in enumerate(steps):
             if isinstance(step, AlarmRequest):
-                (alarms.add if step.is_raised else alarms.discard)((step.member, step.kind))
-            elif (alarms and _puts(step)) or (isinstance(step, Txn) and self._is_late(step, place)):
-                self.refused.add(place)
+                if step.is_raised:
+                    alarms.add((step.member, step.kind))
+                else:
+                    alarms.discard((step.member, step.kind))
+            elif (alarms and _puts(step)) or (isinstance(step, Txn) and self._is_late(step, index)):
+                self.refused.add(index)
             elif not isinstance(step, Txn):
-                self._take_in(step, place, is_sure=True)
-            # What would create a key that was seen came too late, or the key was deleted right before the log began.
-            elif not self._seen or not any(each.number == 0 and each.key in self._seen for each in step.conditions):
-                # After a creation its key is there: made now, or before.
+                self._take_in(step, index, is_sure=True)
+            # Skip an attempt to create a key that was already observed. Either the attempt failed, or the key was
+            # deleted just before the WAL starts.
+            elif not self._seen or not any(
+                condition.number == 0 and condition.key in self._seen for condition in step.conditions
+            ):
+                # After a create request, the key exists whether or not the request succeeded.
                 is_creation = len(step.conditions) == 1 and step.conditions[0][2:4] == (CompareResult.EQUAL, 0)
-                for each in (*step.then, *step.otherwise):
-                    self._take_in(each, place, is_sure=is_creation)
+                for operation in (*step.then, *step.otherwise):
+                    self._take_in(operation, index, is_sure=is_creation)
 
-    def _is_late(self, txn: Txn, place: int) -> bool:
-        """Whether a transaction surely found its key in another state."""
-        is_late = False
+    def _is_late(self, txn: Txn, index: int) -> bool:
+        """Record the anchors that a transaction's conditions reveal, and return whether it definitely failed."""
+        is_stale = False
         for key, target, relation, number, is_range in txn.conditions:
             if relation != CompareResult.EQUAL or is_range or target not in (CompareTarget.VERSION, CompareTarget.MOD):
                 continue
             replaced = self._replaced[target]
-            if key in self._there if number == 0 else number <= replaced.get(key, 0):
-                is_late = True
+            has_conflict = key in self._there if number == 0 else number <= replaced.get(key, 0)
+            if has_conflict:
+                is_stale = True
                 continue
             if target == CompareTarget.MOD and number > 0:
                 if key in self._put_at:
                     self.anchors[self._put_at[key]] = number
-                    self.seen_by[self._put_at[key]] = place
-                if key not in self._leased:  # nothing deleted it since
-                    (self._there if key in self._put_at else self._seen).add(key)
-            # Only where nothing else can have held it up is the revision replaced for sure, by this one or before.
+                    self.seen_by[self._put_at[key]] = index
+                if key not in self._leased:  # no lease expiry can have deleted the key
+                    if key in self._put_at:
+                        self._there.add(key)
+                    else:
+                        self._seen.add(key)
+            # With no other condition that could fail, either this transaction or an earlier one replaced the revision.
             if len(txn.conditions) == 1 and key in map(_written, txn.then):
                 replaced[key] = max(number, replaced.get(key, 0))
-        return is_late and not txn.otherwise
+        return is_stale and not txn.otherwise
 
-    def _take_in(self, step: Step, place: int, *, is_sure: bool) -> None:
-        """Note where keys were written last, and which are there whatever came of it."""
+    def _take_in(self, step: Step, index: int, *, is_sure: bool) -> None:
+        """Track the latest put of each key, and which keys exist regardless of the request's result."""
         if isinstance(step, Put):
-            self._put_at[step.key] = place
-            (self._leased.discard if step.lease == 0 else self._leased.add)(step.key)
-            if step.lease != 0:
+            self._put_at[step.key] = index
+            if step.lease == 0:
+                self._leased.discard(step.key)
+                if is_sure:
+                    self._there.add(step.key)
+            else:
+                self._leased.add(step.key)
                 self._there.discard(step.key)
                 self._seen.discard(step.key)
-            elif is_sure:
-                self._there.add(step.key)
         elif isinstance(step, Delete):
-            for key in [each for each in self._put_at if step.key <= each] if step.end else [step.key]:
+            affected_keys = [key for key in self._put_at if step.key <= key] if step.end else [step.key]
+            for key in affected_keys:
                 self._put_at.pop(key, None)
                 self._there.discard(key)
                 self._seen.discard(key)
                 self._replaced[CompareTarget.VERSION].pop(key, None)
         elif isinstance(step, Txn):
-            for each in (*step.then, *step.otherwise):
-                self._take_in(each, place, is_sure=False)
+            for operation in (*step.then, *step.otherwise):
+                self._take_in(operation, index, is_sure=False)
 
 
 def _puts(step: Step) -> list[Put]:
-    """Return the puts of a request, or of a transaction that is carried out."""
-    return [each for each in (step.then if isinstance(step, Txn) else (step,)) if isinstance(each, Put)]
+    """Return the puts in a request. For a transaction, only the success branch is considered."""
+    return [operation for operation in (step.then if isinstance(step, Txn) else (step,)) if isinstance(operation, Put)]
 
 
 def _written(step: Step) -> bytes | None:
     return step.key if isinstance(step, Put) or (isinstance(step, Delete) and not step.end) else None
 
 
-def _find_stored(steps: Sequence[Step], stored: Stored, refused: Collection[int]) -> dict[int, int]:
-    """Return the revisions of the puts that the database has a record of; one that was written twice alike is left out."""
-    found: dict[int, int] = {}
-    taken: dict[tuple[bytes, int], int] = {}
-    for place, step in enumerate(steps):
-        for put in _puts(step) if stored and place not in refused else ():
+def _find_stored(steps: Sequence[Step], stored: Stored, rejected: Collection[int]) -> dict[int, int]:
+    """Map request indexes to the revisions of matching database records.
+
+    Duplicate puts are ambiguous and are omitted.
+    """
+    anchors: dict[int, int] = {}
+    first_indexes: dict[tuple[bytes, int], int] = {}
+    for index, step in enumerate(steps):
+        if not stored or index in rejected:
+            continue
+        for put in _puts(step):
             if (revision := stored.get((put.key, put.digest))) is None:
                 continue
-            if (other := taken.setdefault((put.key, put.digest), place)) != place:
-                found.pop(other, None)
+            if (other := first_indexes.setdefault((put.key, put.digest), index)) != index:
+                anchors.pop(other, None)
             else:
-                found[place] = revision
-    return found
+                anchors[index] = revision
+    return anchors
 
 
 def _sound_marks(
     anchors: Mapping[int, int], writers: Sequence[int], *, begin: int | None, end: int | None, count: int
 ) -> list[tuple[int, int]]:
-    """Return places with their revisions, in order: the most that do not contradict each other.
+    """Return the largest consistent subset of the anchors as ordered (request index, revision) pairs.
 
-    A place of -1 stands for what was before the first request, `count` for what comes after the last. Between two marks there
-    are as many revisions as requests that may have written, or fewer: a longest subsequence, by patience sorting.
+    Two anchors are consistent if there are no more revisions than potential writes between them. This is a longest
+    monotonic subsequence problem, solved with patience sorting. The indexes -1 and `count` are sentinels for the start
+    and the end of the WAL.
     """
-    least = None if end is None else end + 1 - len(writers)
+    min_revision = None if end is None else end + 1 - len(writers)
     candidates: list[tuple[int, int, int]] = []
-    for number, place in enumerate(writers):
-        revision = anchors.get(place, 0)
-        is_early = begin is None or begin < revision <= begin + number + 1
-        if revision > 0 and is_early and (end is None or least is None or least + number <= revision <= end):
-            candidates.append((revision, revision - number, place))
+    for number, index in enumerate(writers):
+        revision = anchors.get(index, 0)
+        fits_start = begin is None or begin < revision <= begin + number + 1
+        if (
+            revision > 0
+            and fits_start
+            and (end is None or min_revision is None or min_revision + number <= revision <= end)
+        ):
+            candidates.append((revision, revision - number, index))
     candidates.sort()
     piles: list[int] = []
     tops: list[int] = []
-    below: list[int] = []
-    for at, (_, lead, _) in enumerate(candidates):
-        pile = bisect_right(piles, -lead)
-        below.append(tops[pile - 1] if pile else -1)
-        piles[pile : pile + 1] = [-lead]
-        tops[pile : pile + 1] = [at]
-    kept = [] if end is None else [(count, end + 1)]
-    at = tops[-1] if tops else -1
-    while at >= 0:
-        revision, _, place = candidates[at]
-        kept.append((place, revision))
-        at = below[at]
+    predecessors: list[int] = []
+    for position, (_, offset, _) in enumerate(candidates):
+        pile = bisect_right(piles, -offset)
+        predecessors.append(tops[pile - 1] if pile else -1)
+        piles[pile : pile + 1] = [-offset]
+        tops[pile : pile + 1] = [position]
+    selected = [] if end is None else [(count, end + 1)]
+    position = tops[-1] if tops else -1
+    while position >= 0:
+        revision, _, index = candidates[position]
+        selected.append((index, revision))
+        position = predecessors[position]
     if begin is not None:
-        kept.append((-1, begin))
-    return kept[::-1]
+        selected.append((-1, begin))
+    return selected[::-1]
 
 
 @dataclass(slots=True)
 class _Stretch:
-    """Carries out what lies between two marks."""
+    """Replays the requests between anchors and accumulates the changes."""
 
     steps: Sequence[Step]
     keys: KeyStates
@@ -526,91 +582,98 @@ class _Stretch:
     followed: Followed = field(default_factory=Followed)
 
     def fill_first(self, last: int, *, before: int | None) -> int:
-        """Carry out what comes before the first mark, counted back from it, and return the revision before that.
+        """Replay the requests before the first anchor, and return the starting revision by counting backward.
 
-        Nothing tells how many were refused there: what is open stays in doubt, and counts as a revision.
+        The number of rejected requests is unknown here, so each uncertain request is assumed to use one revision.
         """
-        answers = self.judged(range(last), after=None)
-        begin = max(0, before - 1 - sum(answer is not False for answer in answers)) if before is not None else 0
-        self.followed.is_exact &= None not in answers
-        self.carry_out(0, answers, after=begin, counts_open=True)
-        return begin
+        results = self.judged(range(last), after=None)
+        start_revision = (
+            max(0, before - 1 - sum(result is not False for result in results)) if before is not None else 0
+        )
+        self.followed.is_exact &= None not in results
+        self.carry_out(0, results, after=start_revision, counts_open=True)
+        return start_revision
 
     def fill(self, first: int, last: int, *, after: int, before: int | None) -> None:
-        """Carry out the requests from `first` to before `last`, between two revisions."""
+        """Replay `steps[first:last]`, whose writes have revisions strictly between `after` and `before`."""
         if first == last:
             self.followed.end = after
             return
-        places = range(first, last)
-        wanted = None if before is None else before - after - 1
-        answers: list[bool | None] = [place in self.writers for place in places]
-        if answers.count(True) != wanted:
-            answers = _settled(self.judged(places, after=after), wanted)
-        self.carry_out(first, answers, after=after)
+        indexes = range(first, last)
+        expected_writes = None if before is None else before - after - 1
+        results: list[bool | None] = [index in self.writers for index in indexes]
+        if results.count(True) != expected_writes:
+            results = _settled(self.judged(indexes, after=after), expected_writes)
+        self.carry_out(first, results, after=after)
 
     def follow_all(self, *, after: int, before: int | None) -> bool:
-        """Carry out all requests where it is known of each whether it writes; say whether that was so, and fits."""
+        """Try to replay all requests using only the key state.
+
+        Roll back and return False if any result is unknown or the final revision does not match `before`.
+        """
         changes: list[KeyChange] = []
         revision = after
-        with self.keys.tried() as trial:
-            for place, step in enumerate(self.steps):
-                answer = self.keys.judge(step) if place in self.writers else False
-                if answer:
+        with self.keys.tried() as transaction:
+            for index, step in enumerate(self.steps):
+                result = self.keys.judge(step) if index in self.writers else False
+                if result:
                     revision += 1
                     changes += self.keys.carry_out(step, revision)
-                elif answer is None:
+                elif result is None:
                     return False
                 else:
                     self.keys.pass_by(step)
-            trial.stays = before in (None, revision)
-        if trial.stays:
+            transaction.stays = before in (None, revision)
+        if transaction.stays:
             self.followed.changes = changes
             self.followed.end = revision
-        return trial.stays
+        return transaction.stays
 
     def judged(self, places: range, *, after: int | None) -> list[bool | None]:
-        """Judge requests one after the other, and leave the keys as they were."""
-        answers: list[bool | None] = []
+        """Predict whether each request writes, without changing the key state."""
+        results: list[bool | None] = []
         revision = after
         with self.keys.tried():
-            for place in places:
-                step = self.steps[place]
-                answer = self.keys.judge(step) if place in self.writers else False
-                if answer:
+            for index in places:
+                step = self.steps[index]
+                result = self.keys.judge(step) if index in self.writers else False
+                if result:
                     revision = None if revision is None else revision + 1
                     self.keys.carry_out(step, UNKNOWN if revision is None else revision)
                 else:
                     self.keys.pass_by(step)
-                answers.append(answer)
-        return answers
+                results.append(result)
+        return results
 
     def carry_out(self, first: int, answers: Sequence[bool | None], *, after: int, counts_open: bool = False) -> None:
-        """Do what is known to write, and doubt the keys of what is open."""
+        """Apply the requests whose result is True, and mark keys as uncertain for requests whose result is None."""
         revision = after
-        is_open = False
-        for place, answer in enumerate(answers, first):
-            step = self.steps[place]
-            if answer:
+        is_uncertain = False
+        for index, result in enumerate(answers, first):
+            step = self.steps[index]
+            if result:
                 revision += 1
-                self.followed.is_exact &= not is_open
+                self.followed.is_exact &= not is_uncertain
                 self.followed.changes += self.keys.carry_out(step, revision)
                 continue
-            if answer is None:
-                is_open = True
-                self.followed.undecided += bool(_puts(step))
+            if result is None:
+                is_uncertain = True
+                if _puts(step):
+                    self.followed.undecided += 1
                 self.followed.changes += self.keys.doubt(step, revision + 1)
-                revision += counts_open
+                if counts_open:
+                    revision += 1
             self.keys.pass_by(step)
         self.followed.end = revision
 
 
-def _settled(answers: list[bool | None], wanted: int | None) -> list[bool | None]:
-    """Decide what is open by the number of revisions that there are; None: that is not known."""
-    certain = answers.count(True)
-    is_open = answers.count(None)
-    if wanted is None or certain < wanted < certain + is_open:
-        return answers
-    if wanted in (certain, certain + is_open):
-        return [wanted != certain if answer is None else answer for answer in answers]
-    # etcd refused something that its log gives no reason for, such as a missing right.
-    return [None if answer else answer for answer in answers]
+def _settled(results: list[bool | None], expected_writes: int | None) -> list[bool | None]:
+    """Resolve unknown results if the expected number of writes implies that all or none of them succeeded."""
+    certain = results.count(True)
+    uncertain = results.count(None)
+    if expected_writes is None or certain < expected_writes < certain + uncertain:
+        return results
+    if expected_writes in (certain, certain + uncertain):
+        return [expected_writes != certain if result is None else result for result in results]
+    # etcd rejected a request for a reason that the WAL does not show, such as a missing permission.
+    return [None if result else result for result in results]

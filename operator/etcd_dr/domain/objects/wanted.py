@@ -1,4 +1,4 @@
-"""Which objects are meant: what people write for namespaces, kinds, names and labels, as kubectl's users know them."""
+"""Selects objects by namespace, kind, name and label, following kubectl's conventions."""
 
 from __future__ import annotations
 
@@ -10,15 +10,37 @@ from dataclasses import dataclass, replace
 from etcd_dr.domain.object_keys import KeyPlace, is_own_group
 from etcd_dr.domain.objects.stored import StoredObject
 
-_SHORT_NAMES = (
-    "cm=configmaps cj=cronjobs crd=customresourcedefinitions crds=customresourcedefinitions csr=certificatesigningrequests "
-    "deploy=deployments ds=daemonsets ep=endpoints ev=events hpa=horizontalpodautoscalers ing=ingresses limits=limitranges "
-    "netpol=networkpolicies no=nodes ns=namespaces pc=priorityclasses pdb=poddisruptionbudgets po=pods "
-    "psp=podsecuritypolicies "
-    "pv=persistentvolumes pvc=persistentvolumeclaims quota=resourcequotas rc=replicationcontrollers rs=replicasets "
-    "sa=serviceaccounts sc=storageclasses sts=statefulsets svc=services"
-)
-"""What kubectl's users call the built-in kinds."""
+_RESOURCE_OF = {
+    "cm": "configmaps",
+    "cj": "cronjobs",
+    "crd": "customresourcedefinitions",
+    "crds": "customresourcedefinitions",
+    "csr": "certificatesigningrequests",
+    "deploy": "deployments",
+    "ds": "daemonsets",
+    "ep": "endpoints",
+    "ev": "events",
+    "hpa": "horizontalpodautoscalers",
+    "ing": "ingresses",
+    "limits": "limitranges",
+    "netpol": "networkpolicies",
+    "no": "nodes",
+    "ns": "namespaces",
+    "pc": "priorityclasses",
+    "pdb": "poddisruptionbudgets",
+    "po": "pods",
+    "psp": "podsecuritypolicies",
+    "pv": "persistentvolumes",
+    "pvc": "persistentvolumeclaims",
+    "quota": "resourcequotas",
+    "rc": "replicationcontrollers",
+    "rs": "replicasets",
+    "sa": "serviceaccounts",
+    "sc": "storageclasses",
+    "sts": "statefulsets",
+    "svc": "services",
+}
+"""kubectl's short names for built-in resource types."""
 _TAKEN = frozenset(
     [
         "configmaps",
@@ -45,142 +67,157 @@ _TAKEN = frozenset(
         "statefulsets",
     ]
 )
-"""Words that mean Kubernetes' own kind unless a group is said: `service` is not Knative's, to kubectl neither."""
+"""Names that refer to a built-in type unless qualified. As in kubectl, `service` does not match a Knative Service."""
 _DEFINITIONS = "customresourcedefinitions"
-_RESOURCE_OF = dict(pair.split("=") for pair in _SHORT_NAMES.split())
 _VERSION = re.compile(r"^v\d+((alpha|beta)\d+)?(\.|$)")
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Which objects are meant; an empty field means any. `kinds` are as people write them, `names` are KIND/NAME."""
+    """Criteria for selecting objects. An empty field matches everything.
+
+    `kinds` accepts the same spellings as kubectl, and `names` contains (kind, name) pairs.
+    """
 
     namespaces: tuple[str, ...] = ()
     kinds: tuple[str, ...] = ()
     names: tuple[tuple[str, str], ...] = ()
     labels: tuple[tuple[str, str], ...] = ()
     only_itself: bool = False
-    """A namespace or a definition that is named does not stand for what is in it."""
+    """Whether naming a namespace or CRD selects only that object, and not the objects that belong to it."""
 
     @property
     def is_all(self) -> bool:
         return self == Wanted()
 
     def exactly(self) -> Wanted:
-        """Return the same, where a namespace or a definition that is named means only itself."""
         return replace(self, only_itself=True)
 
     @property
     def words_in_keys(self) -> tuple[bytes, ...]:
-        """Words of which one is in the key of each object that can be meant. None is empty: a search would not find it."""
+        """Nonempty substrings for prefiltering. The key of every matching object contains at least one of them."""
         if not self.names:
-            return tuple(each.encode() for each in self.namespaces) or (b"/",)
-        # What belongs to a definition has its group and its plural in the key, the other way round.
-        groups = (name.partition(".")[2] for _, name in self.names)
-        return tuple(each.encode() for each in (*(name for _, name in self.names), *groups) if each)
+            return tuple(namespace.encode() for namespace in self.namespaces) or (b"/",)
+        names = [name for _, name in self.names]
+        # A CRD is named PLURAL.GROUP, but the keys of its custom resources contain GROUP/PLURAL.
+        groups = [name.partition(".")[2] for name in names]
+        return tuple(substring.encode() for substring in (*names, *groups) if substring)
 
     def may_have(self, key: bytes) -> bool:
-        """Whether an object under this key can be meant, before its value is looked at."""
+        """Return whether the object at `key` could match, using only a quick substring test."""
         if self.names:
-            return any(word in key for word in self.words_in_keys)
-        return not self.namespaces or any(each.encode() in key for each in self.namespaces)
+            return any(substring in key for substring in self.words_in_keys)
+        return not self.namespaces or any(namespace.encode() in key for namespace in self.namespaces)
 
     def may_be_at(self, place: KeyPlace) -> bool:
-        """Whether an object can be meant of which only the key is known, as of one that was deleted; its labels are not."""
-        inside = place.rest[0] if len(place.rest) > 1 else ""
-        own = place.rest[-1]
-        collection = f"{place.resource}.{place.group}"
+        """Return whether an object could match when only its key is known, as for a deletion. Labels are ignored."""
+        namespace = place.rest[0] if len(place.rest) > 1 else ""
+        object_name = place.rest[-1]
+        crd_name = f"{place.resource}.{place.group}"
         is_namespace = place.own_resource == "namespaces"
         return self._means(
-            inside, own, collection, lambda word: _is_kind_of_key(word, place), is_namespace=is_namespace
+            namespace,
+            object_name,
+            crd_name,
+            lambda kind_name: _is_kind_of_key(kind_name, place),
+            is_namespace=is_namespace,
         )
 
     def has(self, found: StoredObject) -> bool:
-        """Whether an object is meant. What belongs to no namespace is meant where it is named."""
-        collection = f"{found.resource}.{found.group}"
+        """Return whether the object matches. Naming a cluster-scoped object overrides the namespace filter."""
+        crd_name = f"{found.resource}.{found.group}"
         is_namespace = found.own_kind == "Namespace"
         return self._means(
-            found.namespace, found.name, collection, lambda word: is_kind(word, found), is_namespace=is_namespace
+            found.namespace,
+            found.name,
+            crd_name,
+            lambda kind_name: is_kind(kind_name, found),
+            is_namespace=is_namespace,
         ) and all(found.labels.get(name) == value for name, value in self.labels)
 
     def _means(
-        self, inside: str, own: str, collection: str, is_kind: Callable[[str], bool], *, is_namespace: bool
+        self, namespace: str, object_name: str, crd_name: str, is_kind: Callable[[str], bool], *, is_namespace: bool
     ) -> bool:
-        """Whether an object is meant of this name, in this namespace, and of a collection that a definition may be called after."""
-        if self.namespaces and inside not in self.namespaces:
-            is_itself = is_namespace and own in self.namespaces
-            if inside or not (self.names or is_itself):
+        """Apply the namespace, kind and name filters. `crd_name` is the object's resource type as PLURAL.GROUP."""
+        if self.namespaces and namespace not in self.namespaces:
+            is_selected_namespace = is_namespace and object_name in self.namespaces
+            if namespace or not (self.names or is_selected_namespace):
                 return False
         if self.kinds and not any(map(is_kind, self.kinds)):
             return False
-        holders = {} if self.only_itself else {"namespaces": inside, _DEFINITIONS: collection}
+        parents = {} if self.only_itself else {"namespaces": namespace, _DEFINITIONS: crd_name}
         return not self.names or any(
-            (name == own and is_kind(word)) or (name and name == holders.get(_holder(word)))
-            for word, name in self.names
+            (name == object_name and is_kind(kind_name)) or (name and name == parents.get(_holder(kind_name)))
+            for kind_name, name in self.names
         )
 
 
-def _holder(word: str) -> str:
-    """Return the collection that a word means, in the plural where others may be in it."""
-    plain = word.lower().partition(".")[0]  # kubectl prints customresourcedefinition.apiextensions.k8s.io/NAME
-    meant = _RESOURCE_OF.get(plain, plain)
-    return f"{meant}s" if meant in ("namespace", "customresourcedefinition") else meant
+def _holder(kind_name: str) -> str:
+    """Normalize any spelling of the Namespace or CRD kind to its plural resource name."""
+    unqualified = kind_name.lower().partition(".")[
+        0
+    ]  # kubectl prints customresourcedefinition.apiextensions.k8s.io/NAME
+    resource = _RESOURCE_OF.get(unqualified, unqualified)
+    return f"{resource}s" if resource in ("namespace", "customresourcedefinition") else resource
 
 
-def is_kind(word: str, found: StoredObject) -> bool:
-    """Whether a word such as `deploy`, `Deployment`, `deployments.apps` or `deployments.v1.apps` names its kind."""
-    name, _, group = word.lower().partition(".")
-    if group and found.group not in _groups(group):
+def is_kind(kind_name: str, obj: StoredObject) -> bool:
+    """Return whether a name such as `deploy`, `Deployment` or `deployments.v1.apps` refers to the object's kind."""
+    name, _, group = kind_name.lower().partition(".")
+    if group and obj.group not in _groups(group):
         return False
-    if not group and not found.own_kind and found.resource in _TAKEN:
+    if not group and not obj.own_kind and obj.resource in _TAKEN:
         return False
     name = _RESOURCE_OF.get(name, name)
-    return name in (found.resource, found.kind.lower(), f"{found.kind.lower()}s")
+    return name in (obj.resource, obj.kind.lower(), f"{obj.kind.lower()}s")
 
 
-def _is_kind_of_key(word: str, place: KeyPlace) -> bool:
-    """The same, of an object of which only the key is known: that has no group for most of Kubernetes' own kinds."""
-    group = word.lower().partition(".")[2]
-    if group and place.group not in _groups(group) and (place.group or not any(map(is_own_group, _groups(group)))):
+def _is_kind_of_key(kind_name: str, parsed_key: KeyPlace) -> bool:
+    """Like `matches_kind`, but use only the object's key, which omits the group for most built-in kinds."""
+    group = kind_name.lower().partition(".")[2]
+    if (
+        group
+        and parsed_key.group not in _groups(group)
+        and (parsed_key.group or not any(map(is_own_group, _groups(group))))
+    ):
         return False
-    if not group and not place.own_resource and place.resource in _TAKEN:
+    if not group and not parsed_key.own_resource and parsed_key.resource in _TAKEN:
         return False
-    return place.resource in _resources(word)
+    return parsed_key.resource in _resources(kind_name)
 
 
-def _groups(said: str) -> tuple[str, str]:
-    """Return the group that a person's word names: with a version before it, or without."""
-    return said, _VERSION.sub("", said, count=1)
+def _groups(suffix: str) -> tuple[str, str]:
+    """Return both interpretations of a kind's suffix: as GROUP, and as VERSION.GROUP with the version removed."""
+    return suffix, _VERSION.sub("", suffix, count=1)
 
 
 def kind_names(kinds: Iterable[tuple[str, str]]) -> dict[tuple[str, str], str]:
-    """Return what to call each kind, which is given with its group: with that, where the kind alone would mean another one."""
-    asked = set(kinds)
-    groups = Counter(kind for kind, _ in asked)
-    return {
-        (kind, group): f"{kind}.{group}"
-        if not is_own_group(group) and (groups[kind] > 1 or not _TAKEN.isdisjoint(_plurals(kind.lower())))
-        else kind
-        for kind, group in asked
-    }
+    """Return a display name for each (kind, group) pair, including the group only if the kind is ambiguous."""
+    unique_kinds = set(kinds)
+    group_counts = Counter(kind for kind, _ in unique_kinds)
+    names = {}
+    for kind, group in unique_kinds:
+        is_ambiguous = group_counts[kind] > 1 or not _TAKEN.isdisjoint(_plurals(kind.lower()))
+        names[kind, group] = f"{kind}.{group}" if is_ambiguous and not is_own_group(group) else kind
+    return names
 
 
-def _resources(word: str) -> tuple[str, ...]:
-    """Return the collections that a person's word for a kind can mean."""
-    plain = word.lower().partition(".")[0]
-    return _plurals(_RESOURCE_OF.get(plain, plain))
+def _resources(kind_name: str) -> tuple[str, ...]:
+    """Return the plural resource names that a user-supplied kind could refer to."""
+    unqualified = kind_name.lower().partition(".")[0]
+    return _plurals(_RESOURCE_OF.get(unqualified, unqualified))
 
 
-def _plurals(word: str) -> tuple[str, ...]:
-    return word, f"{word}s", f"{word}es", f"{word[:-1]}ies"
+def _plurals(kind_name: str) -> tuple[str, ...]:
+    return kind_name, f"{kind_name}s", f"{kind_name}es", f"{kind_name[:-1]}ies"
 
 
-def parse_names(words: Sequence[str]) -> tuple[tuple[str, str], ...]:
-    """Return KIND/NAME of each word. Raises ValueError with the first that is none."""
-    found = []
-    for word in words:
-        kind, separator, name = word.partition("/")
+def parse_names(arguments: Sequence[str]) -> tuple[tuple[str, str], ...]:
+    """Parse KIND/NAME arguments into pairs. Raises ValueError with the first invalid argument as its message."""
+    pairs = []
+    for argument in arguments:
+        kind, separator, name = argument.partition("/")
         if not separator or not kind or not name:
-            raise ValueError(word)
-        found.append((kind, name))
-    return tuple(found)
+            raise ValueError(argument)
+        pairs.append((kind, name))
+    return tuple(pairs)

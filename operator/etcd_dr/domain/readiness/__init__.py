@@ -1,1 +1,1 @@
-"""Could this cluster be recovered today? Objectives, the verdict with its reasons, the monthly report, and the kit."""
+"""Recovery readiness: RPO and RTO evaluation, the readiness verdict, monthly reports and the break-glass kit."""

@@ -1,8 +1,6 @@
-"""The break-glass kit: what a person must have outside the cluster, its one page, and whether it would do.
+"""The contents and checks of the break-glass kit, which is kept outside the cluster for use in a recovery.
 
-- A kit holds no secrets: it says which files must be where, and names keys by their public halves.
-- A check is an answer with its next step. `failed`: a recovery would not begin with this kit; `warning`: it would, and
-  the cause should be looked at; `left-out`: there is nothing to check, or an earlier answer forbids it.
+A kit contains no secrets. It lists the required files by path and identifies private keys by their public keys.
 """
 
 from __future__ import annotations
@@ -36,13 +34,19 @@ SUMS_NAME = "SHA256SUMS"
 FACTS_NAME = "kit.json"
 SCRIPT_NAME = "moment.py"
 NODES_CHECK = "nodes"
-"""The name of the check that is a warning if node access could not be checked."""
+"""The name of the node access check, which reports a warning if access could not be tested."""
 MAKE_ANEW = hint("Create the kit again:", ShellCommand("etcd-dr kit create DIRECTORY"))
 _BUMP = 1_000_000_000
-"""Above what a cluster writes in years: nobody knows how old a kit is when it is needed."""
+"""The revision bump for a manual restore. It exceeds years of writes, because the kit may be old when it is used."""
 
 
 class KitResult(StrEnum):
+    """The outcome of a kit check.
+
+    `FAILED` means that a recovery could not start. `WARNING` means that it could, but a problem needs attention.
+    `SKIPPED` means that the check does not apply or an earlier result prevented it from running.
+    """
+
     PASSED = "passed"
     WARNING = "warning"
     FAILED = "failed"
@@ -51,7 +55,7 @@ class KitResult(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class KitCheck:
-    """One answer."""
+    """The result of one kit check, with a hint if action is needed."""
 
     name: str
     result: KitResult
@@ -59,17 +63,25 @@ class KitCheck:
     next_step: str = ""
 
 
-def _answer(result: KitResult) -> Callable[..., KitCheck]:
-    """Return what makes answers of this kind, from name, detail and next step."""
-    return lambda name, detail, next_step="": KitCheck(name, result, detail, next_step)
+def passed(name: str, detail: str, next_step: str = "") -> KitCheck:
+    return KitCheck(name, KitResult.PASSED, detail, next_step)
 
 
-passed, warned, failed, left_out = map(_answer, KitResult)
+def warned(name: str, detail: str, next_step: str = "") -> KitCheck:
+    return KitCheck(name, KitResult.WARNING, detail, next_step)
+
+
+def failed(name: str, detail: str, next_step: str = "") -> KitCheck:
+    return KitCheck(name, KitResult.FAILED, detail, next_step)
+
+
+def left_out(name: str, detail: str, next_step: str = "") -> KitCheck:
+    return KitCheck(name, KitResult.LEFT_OUT, detail, next_step)
 
 
 @dataclass(frozen=True, slots=True)
 class KitFile:
-    """A file that the configuration names and the kit does not hold. `setting` is its key in the configuration."""
+    """A file that the configuration refers to but the kit does not include. `setting` is the configuration key."""
 
     setting: str
     path: str
@@ -77,28 +89,28 @@ class KitFile:
 
 @dataclass(frozen=True, slots=True)
 class KitArchive:
-    """The program itself in a kit, for a machine without Python, etcd's programs or a network."""
+    """A self-contained etcd-dr archive for machines without Python, etcd binaries or network access."""
 
     name: str
-    """Of the file: `etcd-dr-0.1.0-linux-amd64.tar.gz`."""
+    """The file name, such as `etcd-dr-0.1.0-linux-amd64.tar.gz`."""
     etcd_minors: tuple[str, ...]
     unpacked_bytes: int
 
     @property
     def directory(self) -> str:
-        """What it unpacks into."""
+        """The top-level directory in the archive."""
         return self.name.partition("-linux-")[0]
 
 
 @dataclass(frozen=True, slots=True)
 class KitFacts:
-    """What a kit is made of. `server_version` and `topology` are the newest proven snapshot's, where there is one."""
+    """The inputs for creating a kit. `server_version` and `topology` come from the newest verified snapshot, if any."""
 
     cluster: str
     store_url: str
-    """As kit.json has it."""
+    """The store URL that is written to kit.json."""
     store_said: str
-    """As a shell takes it behind `--store`: with the endpoint."""
+    """The store URL as a shell argument for `--store`, including the endpoint."""
     made_at: datetime
     made_by: str
     tool_version: str
@@ -111,48 +123,47 @@ class KitFacts:
     nodes: tuple[str, ...] = ()
     companions: tuple[str, ...] = field(default=())
     other_keys: tuple[NeededKey, ...] = ()
-    """For snapshots that none of `recipients` opens."""
+    """The keys required by snapshots that are not encrypted to any of `recipients`."""
     next_recipients: tuple[str, ...] = ()
-    """Those of the configuration, where the snapshots do not have them yet."""
+    """The configured recipients, if existing snapshots are not encrypted to them yet."""
     signers: tuple[Signer, ...] = ()
-    """Whose snapshots are used; none: whoever wrote them."""
+    """The trusted signers. If this is empty, snapshots are accepted without a signature check."""
     platform: str = "etcd"
-    """What runs etcd, as the newest proven snapshot has it."""
+    """The platform that runs etcd, according to the newest verified snapshot."""
     covered_until: datetime | None = None
-    """The end of the log of changes when the kit was made; None: none is recorded."""
+    """The end of the change log when the kit was created, or None if changes are not recorded."""
     server: Server | None = None
-    """Of k3s or RKE2, which restore their etcd themselves; None: etcd's own tool does."""
+    """The k3s or RKE2 server whose restore command must be used, or None if etcd's standard tools apply."""
     archive: KitArchive | None = None
 
 
 def worst(checks: Sequence[KitCheck]) -> KitResult:
-    """Return the worst answer: failed before warning before passed."""
+    """Return the most severe result among the checks. Skipped checks count as passed."""
     results = {check.result for check in checks}
-    return next((each for each in (KitResult.FAILED, KitResult.WARNING) if each in results), KitResult.PASSED)
+    return next((result for result in (KitResult.FAILED, KitResult.WARNING) if result in results), KitResult.PASSED)
 
 
-def judged_check(name: str, judged: Judgement) -> KitCheck:
-    """Return a check that says how a fact about snapshots or drills was judged."""
-    return (passed if judged.is_well else warned)(name, judged.summary, judged.next_step)
+def judged_check(name: str, evaluation: Judgement) -> KitCheck:
+    """Convert a snapshot or drill evaluation to a passed check or a warning."""
+    return (passed if evaluation.is_well else warned)(name, evaluation.summary, evaluation.next_step)
 
 
-def key_file_check(newest: Snapshot, closed: ClosedSecrets | None) -> KitCheck | None:
-    """Judge the API server's key files by what they opened in the newest proven snapshot; None: none was tried."""
-    if closed is not None:
-        return warned("encrypted Secrets", closed.summary, closed.next_step)
-    is_tried = bool(newest.manifest.key_files)
-    return (
-        passed("encrypted Secrets", f"the API server's EncryptionConfiguration decrypts the Secrets in {newest.id}")
-        if is_tried
-        else None
-    )
+def key_file_check(newest: Snapshot, undecryptable: ClosedSecrets | None) -> KitCheck | None:
+    """Report whether the EncryptionConfiguration decrypts the snapshot's Secrets. Return None if it was not tested."""
+    if undecryptable is not None:
+        return warned("encrypted Secrets", undecryptable.summary, undecryptable.next_step)
+    if not newest.manifest.key_files:
+        return None
+    return passed("encrypted Secrets", f"the API server's EncryptionConfiguration decrypts the Secrets in {newest.id}")
 
 
 def signer_check(catalogue: Catalogue) -> KitCheck:
-    """Judge whether the kit trusts whoever signs today's snapshots; only where it trusts signers by
-    name, or they are signed."""
+    """Check that the kit trusts the signer of the newest snapshots.
+
+    Call this only if the kit has trusted signers or the snapshots are signed.
+    """
     newest = catalogue.newest_proven
-    others = catalogue.unsigned
+    untrusted = catalogue.unsigned
     if catalogue.is_signed_unasked:
         return warned(
             "signers",
@@ -162,7 +173,7 @@ def signer_check(catalogue: Catalogue) -> KitCheck:
                 ShellCommand("etcd-dr kit create DIRECTORY"),
             ),
         )
-    anew = hint(
+    next_step = hint(
         "If the signing key was changed, create the kit again:",
         ShellCommand("etcd-dr kit create DIRECTORY"),
         "Otherwise, check who signed each snapshot:",
@@ -171,31 +182,35 @@ def signer_check(catalogue: Catalogue) -> KitCheck:
     if newest is None:
         return failed(
             "signers",
-            f"no snapshot has a signature that the kit trusts ({count(len(others), 'snapshot')} checked)",
-            anew,
+            f"no snapshot has a signature that the kit trusts ({count(len(untrusted), 'snapshot')} checked)",
+            next_step,
         )
-    if later := [each for each in others if each.taken_at > newest.taken_at]:
-        what = (
+    if later := [snapshot for snapshot in untrusted if snapshot.taken_at > newest.taken_at]:
+        detail = (
             f"the newest usable snapshot is {newest.id}; the kit found no trusted signature on "
             f"{count(len(later), 'newer snapshot')}"
         )
-        return warned("signers", what, anew)
+        return warned("signers", detail, next_step)
     return passed("signers", f"{newest.id} is {newest.vouching.summary}")
 
 
-def log_check(known: KnownChanges, problem: EtcdDrError | None, *, proven_at: datetime) -> KitCheck:
-    """Judge the log of changes by its end, and by whether a key opens it. Without it a recovery
-    begins with the newest snapshot."""
+def log_check(changes: KnownChanges, problem: EtcdDrError | None, *, proven_at: datetime) -> KitCheck:
+    """Check that the change log is current and readable.
+
+    Problems are only warnings, because a recovery can fall back to the newest snapshot.
+    """
     if problem is not None:
         return warned("log of changes", f"cannot read the newest changes: {problem}", problem.next_step)
-    against = [each for each in judge_changes(known, proven_at=proven_at) if each.severity is not Severity.INFO]
-    if against:
-        return warned("log of changes", "; ".join(each.summary for each in against), against[0].next_step)
-    if known.newest is None or known.age is None:
+    findings = [
+        finding for finding in judge_changes(changes, proven_at=proven_at) if finding.severity is not Severity.INFO
+    ]
+    if findings:
+        return warned("log of changes", "; ".join(finding.summary for finding in findings), findings[0].next_step)
+    if changes.newest is None or changes.age is None:
         return left_out("log of changes", "continuous recording has just started")
-    gaps = f", except for {count(len(known.times) - 1, 'gap')}" if len(known.times) > 1 else ""
+    gaps = f", except for {count(len(changes.times) - 1, 'gap')}" if len(changes.times) > 1 else ""
     times = (
-        f"point-in-time recovery is possible from {moment(known.times[0].since)} until {long_duration(known.age)} "
+        f"point-in-time recovery is possible from {moment(changes.times[0].since)} until {long_duration(changes.age)} "
         f"ago{gaps}"
     )
     return passed("log of changes", f"{times}; the available keys can read the newest changes")
@@ -208,41 +223,40 @@ def other_keys_check(
     tried_id: str,
     stay_of: Callable[[NeededKey], Stay | None] = lambda _: None,
 ) -> KitCheck | None:
-    """Judge whether the keys at hand open all that is kept, and not only the newest; None: there is nothing to say.
+    """Check that the available keys can decrypt all retained snapshots. Return None if there is nothing to report.
 
-    `tried_id`: the snapshot on which they were tried; the check `key` has said of its key what there is to say.
-    `stay_of` tells until when snapshots need a key.
+    The key of snapshot `tested_id` is skipped because a separate check covers it. `retention_of` returns how long the
+    snapshots that require a given key will be retained.
     """
-    closed = needed_keys(snapshots, keys)
-    needed = [each for each in closed if tried_id not in each.snapshot_ids]
-    if closed and not needed:
+    missing_keys = needed_keys(snapshots, keys)
+    other_keys = [key for key in missing_keys if tried_id not in key.snapshot_ids]
+    if missing_keys and not other_keys:
         return None
-    if needed:
-        words = [str(said) for each in needed for said in (each.summary, stay_of(each)) if said is not None]
-        judged = left_out if needed[0].is_at_hand is None else warned
-        return judged("all snapshots", "; ".join(words), needed[0].next_step)
-    if following := missing_for_the_next(snapshots, keys):
-        what = (
-            f"new snapshots will require the private key for {' or '.join(sorted(following))}, which is not available"
-        )
-        return warned("all snapshots", what, "Keep that private key with the kit as well.")
-    if len(snapshots) < 2 or not keys.recipients or not any(each.locks for each in snapshots):
+    if other_keys:
+        details = [str(part) for key in other_keys for part in (key.summary, stay_of(key)) if part is not None]
+        build_check = left_out if other_keys[0].is_at_hand is None else warned
+        return build_check("all snapshots", "; ".join(details), other_keys[0].next_step)
+    if missing_recipients := missing_for_the_next(snapshots, keys):
+        recipients = " or ".join(sorted(missing_recipients))
+        detail = f"new snapshots will require the private key for {recipients}, which is not available"
+        return warned("all snapshots", detail, "Keep that private key with the kit as well.")
+    if len(snapshots) < 2 or not keys.recipients or not any(snapshot.locks for snapshot in snapshots):
         return None
     return passed("all snapshots", f"the available keys can decrypt all {len(snapshots)} snapshots")
 
 
-def topology_check(then: Sequence[str], now: Sequence[str]) -> KitCheck:
-    """Compare the members (by their peer URLs) that the kit's page names with those of the newest snapshot."""
-    gone = sorted(set(then) - set(now))
-    new = sorted(set(now) - set(then))
-    if not gone and not new:
-        return passed("members", f"{PAGE_NAME} matches the newest snapshot ({count(len(now), 'member')})")
-    changes = [f"{what}: {', '.join(urls)}" for what, urls in (("removed", gone), ("added", new)) if urls]
+def topology_check(kit_urls: Sequence[str], snapshot_urls: Sequence[str]) -> KitCheck:
+    """Compare the peer URLs recorded in the kit with those in the newest snapshot."""
+    removed = sorted(set(kit_urls) - set(snapshot_urls))
+    added = sorted(set(snapshot_urls) - set(kit_urls))
+    if not removed and not added:
+        return passed("members", f"{PAGE_NAME} matches the newest snapshot ({count(len(snapshot_urls), 'member')})")
+    changes = [f"{label}: {', '.join(urls)}" for label, urls in (("removed", removed), ("added", added)) if urls]
     return warned("members", f"the members have changed since the kit was created ({'; '.join(changes)})", MAKE_ANEW)
 
 
 def recovery_page(facts: KitFacts) -> str:
-    """Return RECOVER.md."""
+    """Render the recovery instructions for the kit's RECOVER.md file."""
     return "\n".join(
         [
             *_beginning(facts),
@@ -274,16 +288,16 @@ def _needed(facts: KitFacts) -> Iterator[str]:
         yield "- The age identity (private key) for one of these recipients:"
         yield from (f"  - `{recipient}`" for recipient in facts.recipients)
         if plugins := sorted({plugin_of(recipient) for recipient in facts.recipients} - {""}):
-            beside = "".join(f" and `age-plugin-{name}`" for name in plugins if name != "pq")
-            yield f"- `age` 1.3 or later{beside} on PATH (required for at least one of these keys)."
+            plugin_names = "".join(f" and `age-plugin-{name}`" for name in plugins if name != "pq")
+            yield f"- `age` 1.3 or later{plugin_names} on PATH (required for at least one of these keys)."
     else:
         yield "- No key is required, because the newest snapshot is unencrypted."
-    for each in facts.other_keys:
-        newest = f"{each.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
-        keys = " or ".join(f"`{_code(recipient)}`" for recipient in each.recipients)
+    for needed_key in facts.other_keys:
+        newest = f"{needed_key.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+        keys = " or ".join(f"`{_code(recipient)}`" for recipient in needed_key.recipients)
         yield (
-            f"- The private key for {keys} (required for {each.snapshot_count} of "
-            f"{count(each.total, 'snapshot')}, the newest taken at {newest})."
+            f"- The private key for {keys} (required for {needed_key.snapshot_count} of "
+            f"{count(needed_key.total, 'snapshot')}, the newest taken at {newest})."
         )
     if facts.next_recipients:
         keys = " or ".join(f"`{recipient}`" for recipient in facts.next_recipients)
@@ -315,13 +329,13 @@ def _tools(facts: KitFacts) -> Iterator[str]:
     if version is None:
         yield "- etcd and etcdutl for the cluster's minor version: <https://github.com/etcd-io/etcd/releases>"
         return
-    line = ".".join(version.split(".")[:2])
-    programs = "etcd and etcdctl" if line == "3.4" else "etcd and etcdutl"
-    if facts.archive is not None and line in facts.archive.etcd_minors:
-        yield f"- {programs} {line} (the cluster ran {version}). Both are included in `{facts.archive.name}`."
+    minor = ".".join(version.split(".")[:2])
+    programs = "etcd and etcdctl" if minor == "3.4" else "etcd and etcdutl"
+    if facts.archive is not None and minor in facts.archive.etcd_minors:
+        yield f"- {programs} {minor} (the cluster ran {version}). Both are included in `{facts.archive.name}`."
         return
     yield (
-        f"- The latest patch release of {programs} {line} (the cluster ran {version}), on PATH or in "
+        f"- The latest patch release of {programs} {minor} (the cluster ran {version}), on PATH or in "
         "`tools.directories`:"
     )
     yield f"  <https://github.com/etcd-io/etcd/releases/tag/v{version}>"
@@ -407,8 +421,8 @@ def _list_item(step: str) -> str:
 
 def _by_hand(facts: KitFacts) -> Iterator[str]:
     yield "\n## 4. Restore without etcd-dr"
-    own = _OWN_RESTORES.get("k3s" if facts.server is not None else facts.platform)
-    if own is None:
+    platform_steps = _OWN_RESTORES.get("k3s" if facts.server is not None else facts.platform)
+    if platform_steps is None:
         yield (
             "\nDownload and check the snapshot first. Before you restore it, stop every kube-apiserver and "
             "every etcd member, and move the old data directories aside. Do not delete them."
@@ -427,7 +441,7 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
     server = EtcdVersion.parse(facts.server_version or "")
     program, bump = restore_by_hand(server, bump_revision=_BUMP)
     yield f"{program} snapshot status etcd.db -w table"
-    yield from own if own is not None else _on_each_member(facts, program, bump)
+    yield from platform_steps if platform_steps is not None else _on_each_member(facts, program, bump)
     if restore_tool(server) == "etcdctl":
         yield f"\n{LEFT_BY_34}."
     if facts.covered_until is not None:
@@ -447,7 +461,7 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
             f"python3 {SCRIPT_NAME} etcd.db REVISION then.db plain/*      # requires Python 3.11 or later; restore "
             "then.db instead of etcd.db\n```"
         )
-    if own is None:
+    if platform_steps is None:
         yield (
             "\nAfter the restore, start all members at the same time. Then restart the API servers, controllers and "
             "kubelets."
@@ -476,7 +490,10 @@ _OWN_RESTORES = {
             "on all control-plane nodes, then run `talosctl bootstrap` against one node. The other nodes join "
             "automatically."
         ),
-        "See `etcd-dr docs restore-talos-manually` for the full procedure. Print that page now and keep it with this kit.",
+        (
+            "See `etcd-dr docs restore-talos-manually` for the full procedure. Print that page now and keep it with "
+            "this kit."
+        ),
     ),
     "k3s": (
         *_RAISED,
@@ -486,14 +503,17 @@ _OWN_RESTORES = {
             "\nStop all servers, then run the last command on one of them. The other servers must then join the "
             "cluster again. You cannot restore without the server token."
         ),
-        "See `etcd-dr docs restore-an-external-backup` for the full procedure. Print that page now and keep it with this kit.",
+        (
+            "See `etcd-dr docs restore-an-external-backup` for the full procedure. Print that page now and keep it "
+            "with this kit."
+        ),
     ),
 }
-"""What restores with a command of its own, and raises no revisions: so the file has them raised."""
+"""Instructions for platforms whose restore command cannot bump the revision, so it is bumped in the file first."""
 
 
 def allowed_signers(signers: Sequence[Signer]) -> str:
-    """Return the text of `allowed_signers`, one line a key."""
+    """Return the contents of an OpenSSH `allowed_signers` file, with one line per key."""
     return "".join(f"{principal(signer.name)} {signer.key}\n" for signer in signers)
 
 
@@ -535,8 +555,8 @@ def _label(member: TopologyMember) -> str:
 
 
 def _cell(text: str) -> str:
-    return "".join(c for c in text if c.isprintable()).replace("|", "\\|").replace("<", "&lt;")
+    return "".join(char for char in text if char.isprintable()).replace("|", "\\|").replace("<", "&lt;")
 
 
 def _code(text: str) -> str:
-    return "".join(c for c in text if c.isprintable() and c != "`")
+    return "".join(char for char in text if char.isprintable() and char != "`")

@@ -1,16 +1,13 @@
-"""Objectives of recovery: how much may be lost (RPO), how long it may take (RTO), and how both stand.
+"""Evaluates the recovery point objective (RPO) and the recovery time objective (RTO).
 
-- What would be lost is what was written since the newest proven snapshot was *taken*. What would be lost just before
-  the next one is proven announces a breach before it comes. It trusts the next run; while runs fail, or none is
-  planned, a share of the objective warns as well.
-- Where changes are recorded, it is what was written since the end of their log in the store, if a proven snapshot
-  carries it.
-- How well the RPO was kept is worked out in domain/readiness/rpo_history.py, when a snapshot is due in
-  domain/snapshots/schedule.py.
-- A recovery takes as long as the newest drill that passed and measured the whole way, and longer where the database has
-  grown since. A drill of a scratch copy fetches nothing: then the fetching is estimated by typical rates
-  (domain/recovery/estimates.py). Without any drill all of it is, and an estimate meets no objective.
-- That is the time of one member on the drill's machine, from the store to a serving etcd: people and nodes come on top.
+The potential data loss is the time since the newest verified snapshot was taken, or since the end of a change log that
+extends a verified snapshot. To warn before a breach, the loss is also projected to when the next snapshot should be
+verified. If runs are failing or none is scheduled, reaching `AT_RISK_SHARE` of the RPO also triggers the warning.
+
+The expected recovery time is the duration of the newest successful drill, scaled by database growth. If the drill used
+a local copy, the download time is estimated from typical rates. Without a drill, the entire time is estimated, and the
+RTO is never reported as met. The time covers restoring and starting one member on the drill's machine. It excludes
+human response time and work on the nodes.
 """
 
 from __future__ import annotations
@@ -33,9 +30,9 @@ from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, exceeding_duration,
 from etcd_dr.hints import ShellCommand, hint
 
 AT_RISK_SHARE = 0.8
-"""From this share of an objective on it is at risk, where nothing better foretells a breach."""
+"""The fraction of an objective at which it is considered at risk when no better forecast is available."""
 RECORD_CHANGES = "changes: {enabled: true}"
-"""What brings the loss down to seconds, as a line of a cluster's configuration."""
+"""The configuration line that enables the change log, which reduces potential data loss to seconds."""
 
 _RECENT = 5
 _SNAPSHOT_NOW = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save"))
@@ -52,7 +49,7 @@ _PHASES_WITHOUT_FETCHING = frozenset(RECOVERY_PHASES) - {"fetching"}
 
 
 class ObjectiveStatus(StrEnum):
-    """`at-risk`: it will be broken if nothing is done. `unset`: there is no objective to be judged by."""
+    """The status of an RPO or RTO. `AT_RISK` means that the objective will be breached unless action is taken."""
 
     UNSET = "unset"
     MET = "met"
@@ -62,14 +59,17 @@ class ObjectiveStatus(StrEnum):
 
     @property
     def exit_status(self) -> int:
-        """What a Nagios plugin would end with: 0 met or unset, 1 at risk, 2 broken, 3 unknown."""
+        """The Nagios-style exit status: 0 for met or unset, 1 for at risk, 2 for broken and 3 for unknown."""
         return {"at-risk": 1, "broken": 2, "unknown": 3}.get(self.value, 0)
 
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """What is known of the runs to come. `next_start_at`: the next run or retry; `longest_gap`: of the schedule, its
-    jitter included; `failures`: failed runs in a row. `is_watched`: another tool takes them."""
+    """The state of the snapshot schedule, used to forecast RPO breaches.
+
+    `next_start_at` is the time of the next run or retry. `longest_gap` is the longest interval between runs, including
+    jitter. `failures` counts consecutive failed runs. `is_external` is true if another tool takes the snapshots.
+    """
 
     next_start_at: datetime | None = None
     longest_gap: timedelta | None = None
@@ -77,16 +77,22 @@ class Outlook:
     is_watched: bool = False
 
     def step(self, taking_one: str) -> str:
-        """Return what to do where a snapshot is wanted."""
+        """Return `default_hint`, or a hint to check the external tool if that tool takes the snapshots."""
         return SEE_THE_OTHER_TOOL if self.is_watched else taking_one
 
 
 @dataclass(frozen=True, slots=True)
 class RpoStatus:
-    """How much would be lost. `age` is that of the newest proven snapshot; `projected` what it will be just before the
-    next one is proven; `breaks_at` when the objective breaks unless one comes before; `schedule_takes` the most that
-    the schedule lets be lost when all goes well. `covered_until`: the end of the log of changes, where it reaches
-    further than the snapshot; then all of these are about it. None: there is no such log."""
+    """The current potential data loss, compared with the RPO.
+
+    Attributes:
+    - `age`: The age of the newest verified snapshot.
+    - `projected`: The expected age just before the next snapshot is verified.
+    - `breaks_at`: When the RPO will be breached if no new snapshot is taken.
+    - `max_scheduled_loss`: The worst-case loss if every scheduled run succeeds.
+    - `covered_until`: The end of the change log, if it extends past the snapshot. When this is set, the fields above
+      refer to the change log.
+    """
 
     status: ObjectiveStatus
     reason: str
@@ -102,7 +108,7 @@ class RpoStatus:
 
     @property
     def schedule_is_too_slow(self) -> bool:
-        """Whether the schedule breaks the objective even when every run succeeds."""
+        """Whether the schedule would breach the RPO even if every run succeeded."""
         return self.objective is not None and self.schedule_takes is not None and self.schedule_takes > self.objective
 
 
@@ -115,75 +121,79 @@ def judge_rpo(
     watching_since: datetime | None = None,
     changes: KnownChanges | None = None,
 ) -> RpoStatus:
-    """Return how much would be lost now, and whether that is within the objective.
+    """Evaluate the current potential data loss against the RPO.
 
-    `watching_since`: since when snapshots were due; None: there was no first one yet. A store without a proven snapshot
-    breaks the objective only when as much time has passed since then, so that an installation raises no alarm.
+    `monitored_since` is when the first snapshot was due, if known. A store without a verified snapshot breaches the RPO
+    only once `objective` has elapsed since then, so that a new installation does not trigger an alert.
     """
-    ahead = outlook or Outlook()
+    schedule = outlook or Outlook()
     newest = catalogue.newest_proven
-    takes = _snapshot_takes(catalogue)
-    schedule_takes = ahead.longest_gap + takes if ahead.longest_gap is not None else None
+    duration = _snapshot_takes(catalogue)
+    max_scheduled_loss = schedule.longest_gap + duration if schedule.longest_gap is not None else None
     if changes is not None and changes.terms.is_enabled:
-        schedule_takes = changes.terms.interval  # where nothing is recorded all the same, `changes.stopped` says it
-    judged = partial(RpoStatus, objective=objective, schedule_takes=schedule_takes)
+        max_scheduled_loss = changes.terms.interval  # the `changes.stopped` finding reports a stalled recording
+    build_status = partial(RpoStatus, objective=objective, schedule_takes=max_scheduled_loss)
     if newest is None:
-        watched = time_since(watching_since, now=now) if watching_since is not None else None
-        is_new = objective is None or watched is None or watched <= objective
+        monitored_for = time_since(watching_since, now=now) if watching_since is not None else None
+        is_new = objective is None or monitored_for is None or monitored_for <= objective
         status = ObjectiveStatus.AT_RISK if is_new else ObjectiveStatus.BROKEN
-        return judged(
+        return build_status(
             ObjectiveStatus.UNSET if objective is None else status,
             "there is no verified snapshot, so all data would be lost",
-            ahead.step(hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if schedule_takes is not None and not is_new else "")),
+            schedule.step(
+                hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if max_scheduled_loss is not None and not is_new else "")
+            ),
         )
-    judged = partial(judged, snapshot_id=str(newest.id), taken_at=newest.taken_at)
+    build_status = partial(build_status, snapshot_id=str(newest.id), taken_at=newest.taken_at)
     age = time_since(newest.taken_at, now=now)
     if age is None:
         status = ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN
-        words = ahead_words(newest.taken_at, now=now)
-        return judged(
+        clock_skew = ahead_words(newest.taken_at, now=now)
+        return build_status(
             status,
-            f"cannot determine the potential data loss, because the newest verified snapshot is dated {words}",
+            f"cannot determine the potential data loss, because the newest verified snapshot is dated {clock_skew}",
             COMPARE_CLOCKS,
         )
-    ready_at = max(ahead.next_start_at, now) + takes if ahead.next_start_at is not None else None
+
+    ready_at = max(schedule.next_start_at, now) + duration if schedule.next_start_at is not None else None
     until = newest.taken_at
     log = None
     if changes is not None and not changes.is_ahead and changes.covered_until and changes.covered_until > until:
         log = changes
         until = changes.times[-1].until
         age = changes.age or timedelta(0)
-        judged = partial(judged, covered_until=until, schedule_takes=schedule_takes if log.terms.is_enabled else None)
+        build_status = partial(
+            build_status, covered_until=until, schedule_takes=max_scheduled_loss if log.terms.is_enabled else None
+        )
     projected = ready_at - until if ready_at is not None else None
     if changes is not None and (log.goes_on if log is not None else changes.begins_behind(newest)):
         projected = max(age, changes.terms.interval)
     if log is not None and log.goes_on and objective is not None:
         status, reason = _recorded_status(log, age, objective)
     else:
-        status, reason = _rpo_status(age, projected, objective, failures=ahead.failures)
-    is_in_danger = status in (ObjectiveStatus.AT_RISK, ObjectiveStatus.BROKEN)
-    next_step = _step(status, ahead, log) if is_in_danger else ""
+        status, reason = _rpo_status(age, projected, objective, failures=schedule.failures)
+    needs_action = status in (ObjectiveStatus.AT_RISK, ObjectiveStatus.BROKEN)
+    next_step = _step(status, schedule, log) if needs_action else ""
     breaks_at = until + objective if objective is not None else None
-    return judged(status, reason, next_step, age=age, projected=projected, breaks_at=breaks_at)
+    return build_status(status, reason, next_step, age=age, projected=projected, breaks_at=breaks_at)
 
 
-def _step(status: ObjectiveStatus, ahead: Outlook, log: KnownChanges | None) -> str:
-    """Return what to do about an objective that is not met. `log`: that of changes, where it reaches
-    further than the newest snapshot."""
+def _step(status: ObjectiveStatus, schedule: Outlook, log: KnownChanges | None) -> str:
+    """Return a hint for an RPO that is at risk or breached. Pass `log` only if it extends past the newest snapshot."""
     is_broken = status is ObjectiveStatus.BROKEN
     if log is not None:
         return _RECORD_OFTEN if log.goes_on and not is_broken else _LOG_DOES_NOT
-    if not is_broken and not ahead.failures:
-        return ahead.step(_SNAPSHOT_IN_TIME)
-    return ahead.step(hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if ahead.longest_gap is not None else ""))
+    if not is_broken and not schedule.failures:
+        return schedule.step(_SNAPSHOT_IN_TIME)
+    return schedule.step(hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if schedule.longest_gap is not None else ""))
 
 
 def _recorded_status(changes: KnownChanges, age: timedelta, objective: timedelta) -> tuple[ObjectiveStatus, str]:
     text = _loss_words(age, objective)
     interval = changes.terms.interval
     if interval > objective:
-        every = exceeding_duration(interval, objective)
-        return ObjectiveStatus.AT_RISK, f"{text}, and changes are uploaded to the store only every {every}"
+        interval_text = exceeding_duration(interval, objective)
+        return ObjectiveStatus.AT_RISK, f"{text}, and changes are uploaded to the store only every {interval_text}"
     if age <= objective:
         return ObjectiveStatus.MET, text
     if age <= objective + changes.idle_for:
@@ -198,9 +208,11 @@ def _recorded_status(changes: KnownChanges, age: timedelta, objective: timedelta
 
 
 def _snapshot_takes(catalogue: Catalogue) -> timedelta:
-    """Return how long a snapshot takes from its first byte until it is proven: the median of the newest ones."""
-    telling = [s.summary for s in catalogue.snapshots if s.summary.source_kind != "import"][-_RECENT:]
-    seconds = [max((m.finished_at - m.taken_at).total_seconds(), 0.0) for m in telling]
+    """Return the median time to take and verify a snapshot, based on recent snapshots that were not imported."""
+    recent = [snapshot.summary for snapshot in catalogue.snapshots if snapshot.summary.source_kind != "import"][
+        -_RECENT:
+    ]
+    seconds = [max((summary.finished_at - summary.taken_at).total_seconds(), 0.0) for summary in recent]
     return timedelta(seconds=median(seconds)) if seconds else timedelta(0)
 
 
@@ -217,20 +229,20 @@ def _rpo_status(
     if age > objective:
         return ObjectiveStatus.BROKEN, text
     if projected is not None and projected > objective:
-        then = exceeding_duration(projected, objective)
-        return ObjectiveStatus.AT_RISK, f"{text}, rising to {then} before the next snapshot is verified"
+        projected_text = exceeding_duration(projected, objective)
+        return ObjectiveStatus.AT_RISK, f"{text}, rising to {projected_text} before the next snapshot is verified"
     if age >= AT_RISK_SHARE * objective and (projected is None or failures):
-        why = (
+        cause = (
             f"the last {for_count(failures, 'scheduled run', f'{failures} scheduled runs')} failed"
             if failures
             else "no snapshot is scheduled"
         )
-        return ObjectiveStatus.AT_RISK, f"{text}, and {why}"
+        return ObjectiveStatus.AT_RISK, f"{text}, and {cause}"
     return ObjectiveStatus.MET, text
 
 
 class RtoBasis(StrEnum):
-    """Where the expected RTO comes from: a whole drill, one whose fetching is estimated, or typical rates alone."""
+    """The source of the expected recovery time: a full drill, a drill without a download, or typical rates."""
 
     DRILL = "drill"
     DRILL_WITHOUT_FETCHING = "drill-without-fetching"
@@ -239,7 +251,10 @@ class RtoBasis(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RtoStatus:
-    """How long a recovery would take. `measured` is the drill's own figure, `expected` that of today's database."""
+    """The recovery time, compared with the RTO.
+
+    `measured` is the duration of the drill, and `expected` is that duration scaled to the current database size.
+    """
 
     status: ObjectiveStatus
     reason: str
@@ -251,11 +266,11 @@ class RtoStatus:
     drilled_at: datetime | None = None
     snapshot_id: str | None = None
     growth: float = 1.0
-    """How much larger the newest database is than the drilled one, in bytes or in records; at least 1."""
+    """The factor by which the database has grown since the drill, in bytes or in records. It is at least 1."""
 
 
 def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
-    """Return how long a recovery of the newest proven snapshot would take, and whether that is within the objective."""
+    """Evaluate the expected time to restore the newest verified snapshot against the RTO."""
     newest = catalogue.newest_proven
     if newest is None:
         return RtoStatus(
@@ -273,12 +288,15 @@ def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
     if measured is None:
         basis = RtoBasis.DRILL_WITHOUT_FETCHING
         measured = _fetching_seconds(snapshot) + sum(record.phases[name] for name in RECOVERY_PHASES[1:])
-    then = snapshot.manifest.database
-    today = newest.manifest.database
-    pairs = ((today.size_bytes, then.size_bytes), (today.all_records, then.all_records))
+    drilled_database = snapshot.manifest.database
+    current_database = newest.manifest.database
+    pairs = (
+        (current_database.size_bytes, drilled_database.size_bytes),
+        (current_database.all_records, drilled_database.all_records),
+    )
     growth = max([1.0, *(now / before for now, before in pairs if before > 0)])
     expected = timedelta(seconds=round(measured * growth, 3))
-    has_failed = any(proof.at > at and not proof.passed for _, proof in catalogue.drills)
+    has_failed = any(verification.at > at and not verification.passed for _, verification in catalogue.drills)
     status, reason = _rto_status(expected, objective, basis=basis, growth=growth, has_failed=has_failed)
     return RtoStatus(
         status,
@@ -315,8 +333,8 @@ def _rto_status(
 def _estimated(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
     database = newest.manifest.database
     rates = Rates()
-    building = rates.build_seconds(plain_bytes=database.size_bytes)
-    seconds = _fetching_seconds(newest) + building + rates.serve_seconds(keys=database.live_keys)
+    build_seconds = rates.build_seconds(plain_bytes=database.size_bytes)
+    seconds = _fetching_seconds(newest) + build_seconds + rates.serve_seconds(keys=database.live_keys)
     expected = timedelta(seconds=round(seconds, 3))
     return RtoStatus(
         ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN,
@@ -330,16 +348,16 @@ def _estimated(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
 
 
 def _telling_drill(catalogue: Catalogue) -> tuple[Snapshot, DrillRecord, datetime] | None:
-    """Return the newest drill that passed and measured the whole way, else one that had nothing to fetch."""
+    """Return the newest successful drill that measured a full restore, or else the newest that skipped the download."""
     without_fetching = None
-    for snapshot, proof in catalogue.drills:
-        record = proof.drill
-        if not proof.passed or record is None:
+    for snapshot, verification in catalogue.drills:
+        record = verification.drill
+        if not verification.passed or record is None:
             continue
         if record.rto_seconds is not None:
-            return snapshot, record, proof.at
+            return snapshot, record, verification.at
         if without_fetching is None and record.phases.keys() >= _PHASES_WITHOUT_FETCHING:
-            without_fetching = snapshot, record, proof.at
+            without_fetching = snapshot, record, verification.at
     return without_fetching
 
 
@@ -350,7 +368,10 @@ def _fetching_seconds(snapshot: Snapshot) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Objectives:
-    """What a recovery may cost. None: no such objective. `rpo_share` of `window` the RPO is meant to be kept."""
+    """The configured RPO and RTO, each None if unset.
+
+    `rpo_share` is the fraction of `window` in which the RPO should be met.
+    """
 
     rpo: timedelta | None = None
     rto: timedelta | None = None
@@ -360,7 +381,7 @@ class Objectives:
 
 @dataclass(frozen=True, slots=True)
 class ObjectivesReport:
-    """How both objectives of a cluster stand at a moment. `history` None: no RPO, or nothing to derive it from."""
+    """The RPO and RTO status of a cluster. `history` is None if no RPO is set or there is no historical data."""
 
     cluster: str
     at: datetime
@@ -370,7 +391,7 @@ class ObjectivesReport:
 
     @property
     def status(self) -> ObjectiveStatus:
-        """The worse of the two: broken, at risk, unknown, met; `unset` where there is no objective."""
+        """The worse of the RPO status and the RTO status."""
         order = ("broken", "at-risk", "unknown", "met", "unset")
         return min(self.rpo.status, self.rto.status, key=order.index)
 
@@ -386,18 +407,21 @@ def judge_objectives(
     complete_since: datetime | None = None,
     changes: KnownChanges | None = None,
 ) -> ObjectivesReport:
-    """Return how the objectives stand.
+    """Evaluate the RPO, the RTO and past RPO compliance.
 
-    `outlook` is about the runs to come, `policy` says what retention may have removed (None: nothing), `complete_since`
-    that nothing younger was, `watching_since` since when snapshots were due, `changes` what is known of their log.
-    Without objectives the figures are there all the same, with the status `unset`.
+    `policy` determines which snapshots retention may have deleted. None means that it deletes nothing. No snapshot
+    newer than `complete_since` has been deleted. `monitored_since` is when the first snapshot was due.
+
+    If an objective is not configured, its figures are still computed, and its status is `UNSET`.
     """
     history = None
     if objectives.rpo is not None:
-        usable = [s for s in catalogue.snapshots if s.is_proven and point_of(s).finished_at <= now]
-        past = Past(
-            [point_of(s) for s in usable],
-            kept_at=[s.taken_at for s in usable],
+        usable = [
+            snapshot for snapshot in catalogue.snapshots if snapshot.is_proven and point_of(snapshot).finished_at <= now
+        ]
+        evidence = Past(
+            [point_of(snapshot) for snapshot in usable],
+            kept_at=[snapshot.taken_at for snapshot in usable],
             lines_since=complete_since,
             changes=changes,
             policy=policy or RetentionPolicy(),
@@ -405,6 +429,6 @@ def judge_objectives(
         )
         since = now - objectives.window
         share = objectives.rpo_share
-        history = rpo_history(past, objective=objectives.rpo, share_wanted=share, since=since, until=now, now=now)
+        history = rpo_history(evidence, objective=objectives.rpo, share_wanted=share, since=since, until=now, now=now)
     rpo = judge_rpo(catalogue, objectives.rpo, now=now, outlook=outlook, watching_since=watching_since, changes=changes)
     return ObjectivesReport(catalogue.cluster, now, rpo, judge_rto(catalogue, objectives.rto), history)

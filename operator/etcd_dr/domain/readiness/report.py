@@ -1,13 +1,12 @@
-"""What a monthly report says of a cluster's backups, as values with their words, and as programs read it.
+"""The data and summary text of a cluster's monthly backup report.
 
-- domain/readiness/report_rules.py works it out; docs/reference/json-output.md#report has what the keys mean.
-- "No backup" and "no evidence" are two things. What was there and cannot be judged any more (nobody vouches for it, it
-  vanished, it was removed before removals left a line) makes time unknown, never missed, and is named in `remarks`.
-- Snapshots are counted by when they were taken, drills by when they were run. Whether one is proven or damaged is what
-  was known when the report was made.
-- A month begins and ends at midnight of its time zone, so one with a change of summer time is an hour shorter or
-  longer.
-- Text from a store stands in it as it is.
+`domain/readiness/report_rules.py` computes the report, and docs/reference/json-output.md#report describes its JSON.
+
+The report distinguishes missing backups from missing evidence. If a snapshot has no trusted signature, has vanished or
+was deleted without a record, the affected period is reported as unknown and does not count as an RPO breach.
+
+Snapshots and drills belong to the month in which they ran, but verification status is as of the time of the report.
+Text from the store is not escaped here.
 """
 
 from __future__ import annotations
@@ -15,17 +14,14 @@ from __future__ import annotations
 import base64
 import re
 from calendar import month_name
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
-from functools import partial
-from typing import Any
 from zoneinfo import ZoneInfo
 
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import RecordingTerms
-from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.readiness.objectives import Objectives, RtoStatus
 from etcd_dr.domain.readiness.rpo_history import RpoHistory, Stretch
 from etcd_dr.domain.retention.policy import RetentionPolicy
@@ -33,29 +29,25 @@ from etcd_dr.domain.signatures import SIGNERS_NAME, fingerprint
 from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
 from etcd_dr.domain.text import count, for_count, long_duration
-from etcd_dr.domain.timestamps import time_document
 from etcd_dr.domain.watched.files import WatchLedger
 
 _NOTHING = timedelta(0)
 _SLACK = timedelta(days=1)
-"""In a cluster's first day there is nothing yet that anybody would remove."""
+"""The report assumes that no snapshot is deleted during a cluster's first day."""
 _YEAR_FIRST = re.compile(r"(\d{4})[-/. ]?(\d{1,2})", re.ASCII)
 _YEAR_LAST = re.compile(r"(\d{1,2})[-/. ](\d{4})", re.ASCII)
 _BY_NAME = re.compile(r"([a-z]{3,})\.?(?:[-/, ]+(\d{4}))?", re.IGNORECASE)
 
 PURPOSE = "etcd-dr-report"
-"""The namespace of the signature: a key that signs something else for somebody signs no report by it."""
-
-_RPO_KEYS = (
-    "objective_seconds=terms.objectives.rpo gap_limit_seconds=terms.gap_limit kept_share=history.share "
-    "kept_share_wanted=terms.share_wanted kept_seconds=history.kept missed_seconds=history.missed "
-    "unknown_seconds=history.unknown worst_seconds=history.worst"
-)
+"""The SSH signature namespace, which prevents a signature made for another purpose from validating a report."""
 
 
 @dataclass(frozen=True, slots=True)
 class Month:
-    """One month in a time zone (a name such as `Europe/Berlin`)."""
+    """A calendar month in an IANA time zone such as `Europe/Berlin`.
+
+    Its boundaries are at local midnight, so a daylight saving time change makes it an hour shorter or longer.
+    """
 
     year: int
     number: int
@@ -66,7 +58,7 @@ class Month:
 
     @property
     def name(self) -> str:
-        """As a person says it: `December 2026`."""
+        """The display name, such as `December 2026`."""
         return f"{month_name[self.number]} {self.year}"
 
     @property
@@ -75,7 +67,7 @@ class Month:
 
     @property
     def end(self) -> datetime:
-        """The first moment that is not in it."""
+        """The exclusive end of the month, in UTC."""
         return self.following.begin
 
     @property
@@ -84,23 +76,24 @@ class Month:
 
     @property
     def previous(self) -> Month:
-        return Month(self.year - (self.number == 1), (self.number - 2) % 12 + 1, self.time_zone)
+        year = self.year - 1 if self.number == 1 else self.year
+        return Month(year, (self.number - 2) % 12 + 1, self.time_zone)
 
-    def __contains__(self, moment: datetime) -> bool:
-        return self.begin <= moment < self.end
+    def __contains__(self, timestamp: datetime) -> bool:
+        return self.begin <= timestamp < self.end
 
     def days(self) -> Iterator[tuple[datetime, datetime]]:
-        """Yield when each day begins and ends; one with a change of summer time has 23 or 25 hours."""
+        """Yield the start and end of each day. A day with a daylight saving time change has 23 or 25 hours."""
         number = 1
-        begin = self.begin
-        while begin < self.end:
-            after = self._midnight(number + 1) if begin + timedelta(days=1, hours=2) < self.end else self.end
-            yield begin, after
+        start = self.begin
+        while start < self.end:
+            end = self._midnight(number + 1) if start + timedelta(days=1, hours=2) < self.end else self.end
+            yield start, end
             number = number + 1
-            begin = after
+            start = end
 
     def local(self, moment: datetime) -> datetime:
-        """Return a moment as the clocks of the time zone show it."""
+        """Convert a timestamp to the month's time zone."""
         return moment.astimezone(ZoneInfo(self.time_zone))
 
     def _midnight(self, day: int) -> datetime:
@@ -108,17 +101,20 @@ class Month:
 
     @classmethod
     def of(cls, moment: datetime, time_zone: str) -> Month:
-        """Return the month in which a moment lies."""
+        """Return the month that contains `timestamp`."""
         local = moment.astimezone(ZoneInfo(time_zone))
         return cls(local.year, local.month, time_zone)
 
     @classmethod
     def parse(cls, text: str, *, now: datetime, time_zone: str) -> Month:
-        """Return the month that `text` names: `2026-12`, `12/2026`, `december` or `Dec 2026`. A name without a year is
-        the last such month that has begun. Raises ValueError for what is none, and for one that has not begun."""
-        said = text.strip()
+        """Parse a month such as `2026-12`, `12/2026`, `december` or `Dec 2026`.
+
+        A name without a year refers to the most recent such month, including the current one. Raises ValueError if the
+        text is invalid or the month is in the future.
+        """
+        stripped = text.strip()
         current = cls.of(now, time_zone)
-        year, number = _numbers(said, current)
+        year, number = _numbers(stripped, current)
         if not (1 <= number <= 12 and 2000 <= year <= 9998):
             raise ValueError(f"invalid month {text[:40]!r}: use the format YYYY-MM, such as {current.previous}")
         month = cls(year, number, time_zone)
@@ -127,54 +123,60 @@ class Month:
         return month
 
 
-def _numbers(said: str, current: Month) -> tuple[int, int]:
-    """Return year and month, zeros for what names none."""
-    if found := _YEAR_FIRST.fullmatch(said):
-        return int(found[1]), int(found[2])
-    if found := _YEAR_LAST.fullmatch(said):
-        return int(found[2]), int(found[1])
-    found = _BY_NAME.fullmatch(said)
-    named = [n for n in range(1, 13) if found and month_name[n].lower().startswith(found[1].lower())]
-    if found is None or len(named) != 1:
+def _numbers(text: str, current: Month) -> tuple[int, int]:
+    """Return the year and month number, or (0, 0) if the format is not recognized."""
+    if match := _YEAR_FIRST.fullmatch(text):
+        return int(match[1]), int(match[2])
+    if match := _YEAR_LAST.fullmatch(text):
+        return int(match[2]), int(match[1])
+    match = _BY_NAME.fullmatch(text)
+    if match is None:
         return 0, 0
-    return int(found[2] or current.year - (named[0] > current.number)), named[0]
+    candidates = [number for number in range(1, 13) if month_name[number].lower().startswith(match[1].lower())]
+    if len(candidates) != 1:
+        return 0, 0
+
+    number = candidates[0]
+    default_year = current.year - 1 if number > current.number else current.year
+    return int(match[2] or default_year), number
 
 
 @dataclass(frozen=True, slots=True)
 class ReportSigner:
-    """Who signs: a name as `principal` gives it, and a public key as text."""
+    """The SSH principal name and OpenSSH public key of a report's signer."""
 
     name: str
     key: str
 
     @property
     def fingerprint(self) -> str:
-        """What `ssh-keygen -l` says of the key."""
+        """The key fingerprint, as printed by `ssh-keygen -l`."""
         return fingerprint(base64.b64decode(self.key.split()[1]))
 
     @property
     def line(self) -> str:
-        """Its line of `allowed_signers`."""
+        """The signer's entry in an `allowed_signers` file."""
         return f'{self.name} namespaces="{PURPOSE}" {self.key}'
 
     def command(self, file: str) -> str:
-        """Return what checks a file where it lies beside its signature, on Linux and macOS."""
+        """Return the Linux or macOS command that verifies `file` against the `.sig` file next to it."""
         return f"ssh-keygen -Y verify -f {SIGNERS_NAME} -I {self.name} -n {PURPOSE} -s {file}.sig < {file}"
 
     def windows_command(self, file: str) -> str:
-        """Return the same for Windows."""
+        """Return the signature verification command for Windows."""
         return f'cmd /c "{self.command(file)}"'
 
 
 def with_signer(signers: str, signer: ReportSigner) -> str:
-    """Return the text of an `allowed_signers` file with this signer in it, and all who were there before."""
+    """Return the contents of an `allowed_signers` file with `signer` appended, unless it is already listed."""
     lines = signers.splitlines()
-    return "".join(f"{line}\n" for line in (*lines, *([] if signer.line in lines else [signer.line])))
+    if signer.line not in lines:
+        lines.append(signer.line)
+    return "".join(f"{line}\n" for line in lines)
 
 
 class Answer(StrEnum):
-    """Whether backups were taken, proven and restored. `unknown`: there is no evidence, which is no
-    proof that there was no backup."""
+    """Whether backups were taken, verified and restored. `UNKNOWN` means that there is no evidence either way."""
 
     YES = "yes"
     YES_BUT = "yes-but"
@@ -188,8 +190,10 @@ class Answer(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportTerms:
-    """What a month is judged by. `longest_wait`: what counts as a gap where there is no RPO.
-    `changes`: how they are recorded."""
+    """The settings that a month is evaluated against.
+
+    If no RPO is configured, a snapshot age above `max_snapshot_age` counts as a gap in coverage.
+    """
 
     objectives: Objectives = field(default_factory=Objectives)
     policy: RetentionPolicy = field(default_factory=RetentionPolicy)
@@ -207,12 +211,16 @@ class ReportTerms:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MonthFacts:
-    """What the store tells of a month and of what is next to it on both sides.
+    """The data read from the store for one month and the time just before and after it.
 
-    `removed` are the lines of removed snapshots. `drills` are all of the month with the id of their snapshot, also
-    where a later one replaced them. `kept_at` are the times of all snapshots that are there; `lines_since`: since when
-    removals leave lines; `changes`: the log between snapshots, as it is now. `watching_since`: when the cluster's place
-    in the store was claimed. `watched`: what else is known of another tool's files.
+    Attributes:
+    - `removed`: The deletion records of snapshots.
+    - `drills`: Every drill in the month with its snapshot ID, including drills superseded by later ones.
+    - `retained_times`: The timestamps of all snapshots still in the store.
+    - `deletions_recorded_since`: When the store started to record deletions.
+    - `monitored_since`: When the cluster took ownership of its prefix in the store.
+    - `external_backups`: The ledger of backup files created by another tool.
+    - `changes`: The current change log.
     """
 
     month: Month
@@ -229,8 +237,10 @@ class MonthFacts:
 
 @dataclass(frozen=True, slots=True)
 class Drill:
-    """One rehearsal. `seconds` None: it did not measure the whole way; `objective_seconds` is the RTO
-    that it was held to."""
+    """One restore drill in a report.
+
+    `seconds` is None if the drill did not measure a complete restore. `objective_seconds` is the applicable RTO.
+    """
 
     at: datetime
     snapshot_id: str
@@ -246,7 +256,7 @@ class Drill:
 
 @dataclass(frozen=True, slots=True)
 class Day:
-    """How many snapshots a day had: all, and the proven ones among them."""
+    """The number of snapshots taken on one day, and how many of them are verified."""
 
     begin: datetime
     taken: int
@@ -255,7 +265,7 @@ class Day:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Removals:
-    """How many snapshots went for one reason. `by` is `retention`, or who asked."""
+    """The number of snapshots deleted for one reason. `by` is `retention` or the user who deleted them."""
 
     by: str
     reason: str
@@ -264,7 +274,7 @@ class Removals:
 
 @dataclass(frozen=True, slots=True)
 class OddSnapshot:
-    """One that does not count, and why. `text` may come from the store."""
+    """A snapshot that does not count as evidence. `text` gives the reason and may contain text from the store."""
 
     snapshot_id: str
     text: str
@@ -272,8 +282,10 @@ class OddSnapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MonthlyReport:
-    """One cluster's month. Counts are of snapshots taken in it. `history` None: nothing is known at all; `lines_since`:
-    since when removals leave a record in the store."""
+    """The backup report for one cluster and month. All snapshot counts refer to snapshots taken in that month.
+
+    `history` is None if the store has no records for the period.
+    """
 
     cluster: str
     month: Month
@@ -281,7 +293,7 @@ class MonthlyReport:
     taken: int
     kept: int
     encrypted: int
-    """Of those that are kept: a record of a removal does not say it."""
+    """The number of retained snapshots that are encrypted. Deletion records do not include the encryption status."""
     removed: tuple[Removals, ...]
     proven: int
     levels: Mapping[str, int]
@@ -303,7 +315,7 @@ class MonthlyReport:
 
     @property
     def since(self) -> datetime | None:
-        """From when on it speaks of the month: later than its beginning where the cluster is younger."""
+        """The start of the reported period, which is later than the start of the month for a new cluster."""
         return self.history.since if self.history is not None else None
 
     @property
@@ -312,17 +324,20 @@ class MonthlyReport:
 
     @property
     def gaps(self) -> tuple[Stretch, ...]:
-        """Time in which more than the limit would have been lost."""
-        return tuple(each for each in self.history.stretches if each.is_known) if self.history is not None else ()
+        """The periods in which the potential data loss exceeded the limit."""
+        return tuple(period for period in self.history.stretches if period.is_known) if self.history is not None else ()
 
     @property
     def unknown(self) -> tuple[Stretch, ...]:
-        """Time of which nothing tells."""
-        return tuple(each for each in self.history.stretches if not each.is_known) if self.history is not None else ()
+        """The periods for which there is no evidence of backup coverage."""
+        return (
+            tuple(period for period in self.history.stretches if not period.is_known)
+            if self.history is not None
+            else ()
+        )
 
     @property
     def passed(self) -> int:
-        """How many drills restored a snapshot."""
         return sum(drill.result is ProofResult.PASSED for drill in self.drills)
 
     @property
@@ -331,28 +346,28 @@ class MonthlyReport:
         if not self.proven:
             is_unknown = history is None or bool(self.unknown or self.unsigned)
             return Answer.UNKNOWN if is_unknown and not self.gaps else Answer.NO
-        reservations = (
+        warnings = (
             not self.passed,
             any(drill.result is ProofResult.FAILED or drill.is_late for drill in self.drills),
             self.damaged or self.vanished or self.unsigned or self.unknown,
             history is None or history.share is None or history.share < history.share_wanted,
         )
-        return Answer.YES_BUT if any(reservations) else Answer.YES
+        return Answer.YES_BUT if any(warnings) else Answer.YES
 
     @property
     def summary(self) -> str:
-        """The answer in one sentence."""
+        """A short explanation of the verdict, including any gaps in coverage."""
         if not self.taken:
             return self._no_backups_summary
-        told = "Backups were taken, verified and restored"
+        headline = "Backups were taken, verified and restored"
         if not self.proven:
-            told = "Backups were taken, but none was verified"
+            headline = "Backups were taken, but none was verified"
         elif not self.passed:
             drilled = "no restore drill passed" if self.drills else "none was restored in a drill"
-            told = f"Backups were taken and verified, but {drilled}"
+            headline = f"Backups were taken and verified, but {drilled}"
         drills = [f"{self.passed} of {count(len(self.drills), 'drill')} passed"] if self.drills else []
         numbers = ", ".join([f"{self.taken} taken", f"{self.proven} verified", *drills])
-        return f"{told}: {numbers}. {self._gap_words}"
+        return f"{headline}: {numbers}. {self._gap_words}"
 
     @property
     def _no_backups_summary(self) -> str:
@@ -376,25 +391,25 @@ class MonthlyReport:
         unknown = sum((gap.length for gap in self.unknown), _NOTHING)
         gaps = self.gaps
         longest = long_duration(max((gap.length for gap in gaps), default=_NOTHING))
-        words = f"There was one gap in coverage, lasting {longest}." if gaps else "No gaps in coverage were found."
+        text = f"There was one gap in coverage, lasting {longest}." if gaps else "No gaps in coverage were found."
         if len(gaps) > 1:
-            words = f"There were {len(gaps)} gaps in coverage. The longest lasted {longest}."
-        return f"{words} Evidence is missing for {long_duration(unknown)}." if unknown else words
+            text = f"There were {len(gaps)} gaps in coverage. The longest lasted {longest}."
+        return f"{text} Evidence is missing for {long_duration(unknown)}." if unknown else text
 
     @property
     def remarks(self) -> tuple[str, ...]:
-        """What a reader must know of the limits of this report, in sentences."""
+        """Sentences that explain the limitations of this report."""
         return tuple(self._limits())
 
     def _limits(self) -> Iterator[str]:
         since = self.since
-        lines_since = self.lines_since or self.made_at
+        recorded_since = self.lines_since or self.made_at
 
-        def when(moment: datetime) -> str:
-            return f"{self.month.local(moment):%Y-%m-%d %H:%M}"
+        def format_time(timestamp: datetime) -> str:
+            return f"{self.month.local(timestamp):%Y-%m-%d %H:%M}"
 
         if self.until < self.month.end:
-            yield f"The month is not over. This report covers the period up to {when(self.until)}."
+            yield f"The month is not over. This report covers the period up to {format_time(self.until)}."
         if since is None and self.taken:
             yield (
                 "The backups for the reporting period were added to the store afterward, so their availability "
@@ -404,11 +419,11 @@ class MonthlyReport:
             yield "The reporting period cannot be assessed, because the store has no records for it."
         elif since > self.month.begin:
             yield (
-                f"Backup records for this cluster start on {when(since)}. This report does not cover the time before "
-                "that."
+                f"Backup records for this cluster start on {format_time(since)}. This report does not cover the time "
+                "before that."
             )
-        if since is not None and lines_since > since + _SLACK and not self.terms.policy.is_empty:
-            before = f" before {when(lines_since)}" if self.lines_since is not None else ""
+        if since is not None and recorded_since > since + _SLACK and not self.terms.policy.is_empty:
+            before = f" before {format_time(recorded_since)}" if self.lines_since is not None else ""
             yield (
                 f"There is no record of backups deleted from the store{before}, "
                 "so this report may undercount backups. Periods that a deleted backup may have covered are "
@@ -438,57 +453,11 @@ class MonthlyReport:
 
 @dataclass(frozen=True, slots=True)
 class ReportOrigin:
-    """Who made a report, with what, from which store, and who signs it; `signer` None: nobody."""
+    """Details of how a report was generated. `signer` is None for an unsigned report."""
 
     made_by: str
     tool_version: str
     store: str
     retention: str
-    """The rules of retention in words, as configured when it was made; empty: not known."""
+    """A description of the retention policy when the report was generated, or an empty string if it is unknown."""
     signer: ReportSigner | None = None
-
-
-_chosen = partial(chosen_document, time=time_document)
-
-
-def report_document(report: MonthlyReport, origin: ReportOrigin) -> dict[str, Any]:
-    """Return the report for programs."""
-    signer = {**_chosen(origin.signer, "name key fingerprint"), "namespace": PURPOSE} if origin.signer else None
-    return {
-        "version": 1,
-        "cluster": report.cluster,
-        "month": str(report.month),
-        **_chosen(report, "time_zone=month.time_zone since until"),
-        "is_over": report.until == report.month.end,
-        **_chosen(report, "answer summary remarks"),
-        "snapshots": {
-            **_chosen(report, "taken kept encrypted removed proven levels damaged unsigned vanished unreadable"),
-            "signers": [{"signer": name, "count": number} for name, number in report.signers.items()],
-            "sources": [{"platform": name, "count": number} for name, number in report.made_by_tools.items()],
-            **_chosen(report, "days"),
-        },
-        "drills": [
-            _chosen(drill, "at snapshot=snapshot_id result rto_seconds=seconds objective_seconds detail")
-            for drill in report.drills
-        ],
-        **_chosen(report, "last_good_drill_at"),
-        "rpo": {
-            **_chosen(report, _RPO_KEYS),
-            "gaps": _gaps(report.gaps),
-            "unknown": _gaps(report.unknown),
-        },
-        # Without a basis nothing was judged.
-        "rto": _chosen(report.rto, "objective_seconds=objective status expected_seconds=expected basis")
-        | ({} if report.rto.basis else {"status": None}),
-        **_chosen(report, "etcd_versions"),
-        "made": {
-            **_chosen(report, "at=made_at"),
-            **_chosen(origin, "by=made_by tool_version store retention"),
-            **_chosen(report, "snapshots_by=tool_versions"),
-        },
-        "signer": signer,
-    }
-
-
-def _gaps(gaps: Sequence[Stretch]) -> list[dict[str, Any]]:
-    return [_chosen(gap, "begin end=ended_at seconds=length loss_seconds=loss") for gap in gaps]

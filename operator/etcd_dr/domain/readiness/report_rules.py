@@ -1,9 +1,7 @@
-"""Work out what can be said of a month: counts, gaps, drills, and what does not count and why.
+"""Computes a monthly report from the snapshots, deletion records and verification results in a store.
 
-- All of it follows from the store: snapshots that are there, lines of those that were removed, proofs, the marker.
-- How the RPO was kept is worked out in domain/readiness/rpo_history.py, and the RTO judged in
-  domain/readiness/objectives.py. Without an RPO a gap is what `health` would warn of.
-- A line that nobody vouches for fills no gap: whoever may write to the store could have made it.
+If no RPO is configured, gaps in coverage are defined by the snapshot age at which `etcd-dr health` warns. An untrusted
+deletion record never fills a gap, because anyone with write access to the store could have forged it.
 """
 
 from __future__ import annotations
@@ -45,7 +43,7 @@ _ID = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{12}")
 
 @dataclass(frozen=True, slots=True)
 class _Taken:
-    """A snapshot of the month, whether it is there or only its line."""
+    """A snapshot that is either still in the store or known from its deletion record."""
 
     snapshot_id: str
     point: RestorePoint
@@ -64,8 +62,10 @@ class _Taken:
     def gone(cls, line: RemovalLine) -> _Taken:
         removed = line.removed
         newest = newest_by_level(removed.proofs)
-        failed = [level for level, proof in newest.items() if proof.result is ProofResult.FAILED]
-        passed = [level for level, proof in newest.items() if proof.result is ProofResult.PASSED and not failed]
+        failed = [level for level, verification in newest.items() if verification.result is ProofResult.FAILED]
+        passed = [
+            level for level, verification in newest.items() if verification.result is ProofResult.PASSED and not failed
+        ]
         return cls(
             removed.id,
             RestorePoint.of(removed.taken_at, removed.finished_at),
@@ -78,44 +78,43 @@ class _Taken:
 
 
 def counts(line: RemovalLine) -> bool:
-    """Return whether somebody vouches for the record of a removal, and did for the snapshot."""
+    """Return whether both the deletion record and the snapshot that it describes are trusted."""
     return line.vouching.is_enough and line.removed.was_vouched_for
 
 
 def was_proven(line: RemovalLine) -> bool:
-    """Return whether a removed snapshot counted until it was removed."""
+    """Return whether a snapshot was trusted and verified at the time of its deletion."""
     return counts(line) and are_proving(newest_by_level(line.removed.proofs))
 
 
 def _removals(taken: Iterable[_Taken]) -> tuple[Removals, ...]:
-    """Count the removed ones by their reasons, without what these say about one snapshot alone; the most first."""
-    lines = [each.line.removed for each in taken if each.line is not None]
-    found = Counter((line.removed_by[:_MOST_TEXT], _shared(line.reason)) for line in lines)
-    return tuple(Removals(by, reason, number) for (by, reason), number in found.most_common())
+    """Count the deleted snapshots by initiator and reason, most frequent first."""
+    lines = [entry.line.removed for entry in taken if entry.line is not None]
+    totals = Counter((line.removed_by[:_MOST_TEXT], _shared(line.reason)) for line in lines)
+    return tuple(Removals(by, reason, number) for (by, reason), number in totals.most_common())
 
 
 def _shared(reason: str) -> str:
-    """Return a reason without the ids, and the names of files with a time in them, that are in no other one."""
+    """Replace snapshot IDs and timestamped file names in a deletion reason, so that similar reasons can be grouped."""
     words = _ID.sub("another", reason[: 4 * _MOST_TEXT]).split()
     return " ".join("…" if sum(map(str.isdecimal, word)) >= 6 else word for word in words)[:_MOST_TEXT]
 
 
-def judge_month(facts: MonthFacts, terms: ReportTerms) -> MonthlyReport:
-    """Return what can be said of the month."""
+def judge_month(facts: MonthFacts, settings: ReportTerms) -> MonthlyReport:
     month = facts.month
     until = min(facts.month.end, facts.now)
     catalogue = facts.catalogue
-    known = _all_taken(facts)
-    taken = [each for each in known if each.point.taken_at in month]
-    there = [snapshot for snapshot in catalogue.snapshots if snapshot.taken_at in month]
-    drills = _drills(facts, terms)
-    past = Past(
-        points=[each.point for each in known if each.is_proven],
+    all_snapshots = _all_taken(facts)
+    taken = [entry for entry in all_snapshots if entry.point.taken_at in month]
+    existing = [snapshot for snapshot in catalogue.snapshots if snapshot.taken_at in month]
+    drills = _drills(facts, settings)
+    evidence = Past(
+        points=[entry.point for entry in all_snapshots if entry.is_proven],
         doubtful=_doubtful(facts),
         kept_at=facts.kept_at,
         lines_since=facts.lines_since,
-        changes=_changes(facts, terms),
-        policy=terms.policy,
+        changes=_changes(facts, settings),
+        policy=settings.policy,
         watching_since=facts.watching_since,
     )
     return MonthlyReport(
@@ -123,86 +122,88 @@ def judge_month(facts: MonthFacts, terms: ReportTerms) -> MonthlyReport:
         month=month,
         made_at=facts.now,
         taken=len(taken),
-        kept=sum(each.line is None for each in taken),
-        encrypted=sum(s.summary.is_encrypted for s in there),
+        kept=sum(entry.line is None for entry in taken),
+        encrypted=sum(snapshot.summary.is_encrypted for snapshot in existing),
         removed=_removals(taken),
-        proven=sum(each.is_proven for each in taken),
-        levels={level.value: sum(each.level is level for each in taken) for level in ProofLevel},
-        damaged=tuple(OddSnapshot(each.snapshot_id, each.damage) for each in taken if each.damage),
+        proven=sum(entry.is_proven for entry in taken),
+        levels={level.value: sum(entry.level is level for entry in taken) for level in ProofLevel},
+        damaged=tuple(OddSnapshot(entry.snapshot_id, entry.damage) for entry in taken if entry.damage),
         unsigned=tuple(_unsigned(facts)),
         vanished=tuple(
-            OddSnapshot(each.snapshot_id, f"referenced by {each.named_by}")
-            for each in catalogue.vanished
-            if _is_of(month, each.snapshot_id)
+            OddSnapshot(entry.snapshot_id, f"referenced by {entry.named_by}")
+            for entry in catalogue.vanished
+            if _is_of(month, entry.snapshot_id)
         ),
         unreadable=tuple(
-            OddSnapshot(each.name, each.reason[:_MOST_TEXT])
-            for each in catalogue.unreadable
-            if _is_of(month, each.name)
+            OddSnapshot(entry.name, entry.reason[:_MOST_TEXT])
+            for entry in catalogue.unreadable
+            if _is_of(month, entry.name)
         ),
-        signers=_counted(each.signer for each in taken if each.signer),
+        signers=_counted(entry.signer for entry in taken if entry.signer),
         drills=drills,
         last_good_drill_at=_last_good_drill(facts, drills, until=until),
-        terms=terms,
+        terms=settings,
         history=rpo_history(
-            past,
-            objective=terms.gap_limit,
-            share_wanted=terms.objectives.rpo_share,
+            evidence,
+            objective=settings.gap_limit,
+            share_wanted=settings.objectives.rpo_share,
             since=month.begin,
             until=until,
             now=facts.now,
         ),
-        rto=judge_rto(_as_of(catalogue, until), terms.objectives.rto),
+        rto=judge_rto(_as_of(catalogue, until), settings.objectives.rto),
         days=tuple(_days(month, taken)),
-        etcd_versions=_versions(s.summary.etcd_version for s in there),
-        tool_versions=_versions(s.summary.tool_version for s in there),
-        made_by_tools=_counted(s.summary.platform for s in there),
+        etcd_versions=_versions(snapshot.summary.etcd_version for snapshot in existing),
+        tool_versions=_versions(snapshot.summary.tool_version for snapshot in existing),
+        made_by_tools=_counted(snapshot.summary.platform for snapshot in existing),
         lines_since=facts.lines_since,
     )
 
 
-def _changes(facts: MonthFacts, terms: ReportTerms) -> KnownChanges | None:
-    """Return in which time changes were recorded: by their log, and by snapshots that were compared
-    with it, also removed ones."""
-    known = known_changes(facts.changes, facts.catalogue, terms.changes, seen_at=facts.now, now=facts.now)
-    there = [compared_snapshot(each) for each in facts.catalogue.snapshots if each.is_proven]
-    gone = [
-        ComparedSnapshot(each.removed.taken_at, each.removed.revision, each.removed.recorded_after)
-        for each in facts.removed
-        if was_proven(each)
+def _changes(facts: MonthFacts, settings: ReportTerms) -> KnownChanges | None:
+    """Return the periods covered by the change log, or None if no changes were recorded.
+
+    The evidence is the log itself and the snapshots that were compared with it, including deleted snapshots.
+    """
+    changes = known_changes(facts.changes, facts.catalogue, settings.changes, seen_at=facts.now, now=facts.now)
+    existing = [compared_snapshot(entry) for entry in facts.catalogue.snapshots if entry.is_proven]
+    deleted = [
+        ComparedSnapshot(entry.removed.taken_at, entry.removed.revision, entry.removed.recorded_after)
+        for entry in facts.removed
+        if was_proven(entry)
     ]
-    times = compared_times([*there, *gone])
-    if known is None and not times:
+    times = compared_times([*existing, *deleted])
+    if changes is None and not times:
         return None
-    known = known or KnownChanges(terms.changes, facts.now)
-    late = [time for each in facts.removed if was_proven(each) for time in each.removed.late]
-    return replace(known, compared_times=times, late=(*known.late, *late))
+    changes = changes or KnownChanges(settings.changes, facts.now)
+    late = [time for entry in facts.removed if was_proven(entry) for time in entry.removed.late]
+    return replace(changes, compared_times=times, late=(*changes.late, *late))
 
 
 def _all_taken(facts: MonthFacts) -> list[_Taken]:
-    """Return what is there and what was removed; of a removal that did not come about, the snapshot counts."""
-    there = {str(snapshot.id): _Taken.there(snapshot) for snapshot in facts.catalogue.snapshots}
-    gone = {line.removed.id: _Taken.gone(line) for line in facts.removed if counts(line)}
-    return list((gone | there).values())
+    """Return existing and deleted snapshots. If a recorded deletion did not complete, the existing snapshot is used."""
+    existing = {str(snapshot.id): _Taken.there(snapshot) for snapshot in facts.catalogue.snapshots}
+    deleted = {line.removed.id: _Taken.gone(line) for line in facts.removed if counts(line)}
+    return list((deleted | existing).values())
 
 
 def _doubtful(facts: MonthFacts) -> list[RestorePoint]:
-    """Return what was there, and may have been good."""
-    dated = [_taken_at(each.snapshot_id) for each in facts.catalogue.vanished]
-    dated += [_taken_at(each.name) for each in facts.catalogue.unreadable]
+    """Return the restore points of untrusted, vanished and unreadable snapshots, which may have been usable."""
+    timestamps = [_taken_at(entry.snapshot_id) for entry in facts.catalogue.vanished]
+    timestamps += [_taken_at(entry.name) for entry in facts.catalogue.unreadable]
     return [
         *(point_of(snapshot) for snapshot in facts.catalogue.unsigned),
         *(
-            RestorePoint.of(each.removed.taken_at, each.removed.finished_at)
-            for each in facts.removed
-            if not counts(each)
+            RestorePoint.of(entry.removed.taken_at, entry.removed.finished_at)
+            for entry in facts.removed
+            if not counts(entry)
         ),
-        *(RestorePoint.of(moment, moment) for moment in dated if moment is not None),
+        *(RestorePoint.of(timestamp, timestamp) for timestamp in timestamps if timestamp is not None),
     ]
 
 
 def _taken_at(name: str) -> datetime | None:
-    """Return when a snapshot was taken, by its id or by the path of a part of it."""
+    """Return the timestamp in a snapshot ID or in a path that starts with one, or None if the ID is invalid."""
     try:
         return SnapshotId.parse(name.partition("/")[0]).taken_at
     except ValueError:
@@ -215,75 +216,80 @@ def _is_of(month: Month, name: str) -> bool:
 
 
 def _unsigned(facts: MonthFacts) -> Iterator[OddSnapshot]:
-    """Yield what nobody vouches for: snapshots that are there, and records of removals."""
+    """Yield the month's existing and deleted snapshots that have no trusted signature."""
     for snapshot in facts.catalogue.unsigned:
         if snapshot.taken_at in facts.month:
             yield OddSnapshot(str(snapshot.id), snapshot.vouching.summary)
-    vanished = {each.snapshot_id for each in facts.catalogue.vanished}
-    for each in facts.removed:
-        if not counts(each) and each.removed.id not in vanished and each.removed.taken_at in facts.month:
-            yield OddSnapshot(each.removed.id, "later deleted")
+    vanished = {entry.snapshot_id for entry in facts.catalogue.vanished}
+    for entry in facts.removed:
+        if not counts(entry) and entry.removed.id not in vanished and entry.removed.taken_at in facts.month:
+            yield OddSnapshot(entry.removed.id, "later deleted")
 
 
-def _drills(facts: MonthFacts, terms: ReportTerms) -> tuple[Drill, ...]:
-    """Return the drills of the month, in order. One that was held to no RTO is held to today's."""
-    wanted = terms.objectives.rto.total_seconds() if terms.objectives.rto is not None else None
-    found = [
+def _drills(facts: MonthFacts, settings: ReportTerms) -> tuple[Drill, ...]:
+    """Return the month's drills in chronological order. The current RTO applies to drills that did not record one."""
+    rto_seconds = settings.objectives.rto.total_seconds() if settings.objectives.rto is not None else None
+    drills = [
         Drill(
-            proof.at,
+            verification.at,
             snapshot_id,
-            proof.result,
-            proof.drill.rto_seconds if proof.drill else None,
-            (proof.drill.objective_seconds if proof.drill else None) or wanted,
-            "" if proof.passed else proof.detail[:_MOST_TEXT],
+            verification.result,
+            verification.drill.rto_seconds if verification.drill else None,
+            (verification.drill.objective_seconds if verification.drill else None) or rto_seconds,
+            "" if verification.passed else verification.detail[:_MOST_TEXT],
         )
-        for snapshot_id, proof in facts.drills
+        for snapshot_id, verification in facts.drills
     ]
-    found += [
-        Drill(proof.at, line.removed.id, proof.result, proof.rto_seconds, wanted)
-        for line in facts.removed
-        for proof in (line.removed.proofs if counts(line) else ())
-        if proof.level is ProofLevel.RESTORABLE and not any(proof.at == each.at for each in found)
-    ]
-    return tuple(sorted((each for each in found if each.at in facts.month), key=lambda each: each.at))
+    known_times = {drill.at for drill in drills}
+    for line in filter(counts, facts.removed):
+        drills += [
+            Drill(verification.at, line.removed.id, verification.result, verification.rto_seconds, rto_seconds)
+            for verification in line.removed.proofs
+            if verification.level is ProofLevel.RESTORABLE and verification.at not in known_times
+        ]
+    return tuple(sorted((drill for drill in drills if drill.at in facts.month), key=lambda drill: drill.at))
 
 
 def _last_good_drill(facts: MonthFacts, drills: Sequence[Drill], *, until: datetime) -> datetime | None:
-    """Return when a drill last passed before the month ended."""
+    """Return the time of the last successful drill before `until`, if any."""
     passed = [drill.at for drill in drills if drill.result is ProofResult.PASSED]
     earlier = [
-        proof.at
+        verification.at
         for snapshot in facts.catalogue.snapshots
-        for proof in snapshot.summary.verifications
-        if proof.level is ProofLevel.RESTORABLE and proof.passed and proof.at < until
+        for verification in snapshot.summary.verifications
+        if verification.level is ProofLevel.RESTORABLE and verification.passed and verification.at < until
     ]
     return max([*passed, *earlier], default=None)
 
 
 def _as_of(catalogue: Catalogue, until: datetime) -> Catalogue:
-    """Return the catalogue with what there was at a moment."""
-    then = (_verified_before(snapshot, until) for snapshot in catalogue.snapshots if snapshot.restorable_since < until)
-    return Catalogue(catalogue.cluster, tuple(then))
+    """Return a catalog with only the snapshots and verification results that existed before `until`."""
+    snapshots = (
+        _verified_before(snapshot, until) for snapshot in catalogue.snapshots if snapshot.restorable_since < until
+    )
+    return Catalogue(catalogue.cluster, tuple(snapshots))
 
 
 def _verified_before(snapshot: Snapshot, until: datetime) -> Snapshot:
     """Return the snapshot with only the verification results that existed before `until`."""
     if all(verification.at < until for verification in snapshot.summary.verifications):
         return snapshot
-    return snapshot.with_records(proofs=tuple(proof for proof in snapshot.proofs if proof.at < until))
+    return snapshot.with_records(
+        proofs=tuple(verification for verification in snapshot.proofs if verification.at < until)
+    )
 
 
 def _days(month: Month, taken: Sequence[_Taken]) -> Iterator[Day]:
-    found = Counter((month.local(each.point.taken_at).day, each.is_proven) for each in taken)
-    for number, (begin, _) in enumerate(month.days(), start=1):
-        yield Day(begin, found[number, True] + found[number, False], found[number, True])
+    totals = Counter((month.local(entry.point.taken_at).day, entry.is_proven) for entry in taken)
+    for number, (start, _) in enumerate(month.days(), start=1):
+        yield Day(start, totals[number, True] + totals[number, False], totals[number, True])
 
 
-def _counted(words: Iterable[str]) -> dict[str, int]:
-    """Return how often each was said, most often first."""
-    return dict(Counter(word[:_MOST_TEXT] for word in words).most_common())
+def _counted(values: Iterable[str]) -> dict[str, int]:
+    """Count the occurrences of each value, most frequent first."""
+    return dict(Counter(value[:_MOST_TEXT] for value in values).most_common())
 
 
-def _versions(said: Iterable[str | None]) -> tuple[str, ...]:
-    """Return the versions in the order in which they came."""
-    return tuple(dict.fromkeys(version[:_MOST_TEXT] for version in said if version))
+def _versions(versions: Iterable[str | None]) -> tuple[str, ...]:
+    """Return the distinct versions in order of first appearance."""
+    return tuple(dict.fromkeys(version[:_MOST_TEXT] for version in versions if version))

@@ -1,17 +1,17 @@
-"""How well the RPO was kept: the share of time in which less than the objective would have been lost.
+"""Computes the fraction of a time window in which the recovery point objective (RPO) was met.
 
-- At any moment the loss would have been the time since the newest proven snapshot that was finished by then was taken.
-  Time in which that was longer than the objective is missed.
-- Retention removes snapshots, so a gap between two that are left may have been filled. There a short gap still proves
-  that the objective was kept; of a long one only what no rule can have removed is certain. The rest is *unknown*: it is
-  neither kept nor missed, and it is reported how much it is.
-- Since removals leave a line (domain/snapshots/catalogue.py) the past is known as well as the present. What cannot be
-  judged any more, because it vanished or nobody vouches for it, makes the time that it would have filled unknown, and
-  not missed.
-- A snapshot that turned out to be damaged counts as if it had never been: it could not have been restored.
-- While changes are recorded, no more is lost than comes between two writes of their log; its gaps count like time
-  between snapshots. So does time in which the store was away, or no replica recorded: the next snapshot tells of it
-  (`ComparedChanges.late`).
+At any time, the potential data loss is the age of the newest verified snapshot that had finished by then. The RPO is
+missed while that age exceeds the objective. Snapshots later found to be damaged are ignored.
+
+Some periods are reported as unknown instead of met or missed:
+
+- Retention may have deleted snapshots from a long gap without a record. Only the part of the gap that no retention rule
+  can explain counts as missed. This does not apply once the store records deletions.
+- A vanished or untrusted snapshot may have covered the period.
+
+While changes are recorded, the potential loss is the upload interval of the change log. Gaps in the log are treated
+like time between snapshots. So are periods in which the store was unreachable or no replica was recording, which the
+next snapshot reports in `ComparedChanges.late`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _EVER = datetime.min.replace(tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, order=True)
 class RestorePoint:
-    """What could be restored from `finished_at` on, with the data of `taken_at`."""
+    """The timing of a snapshot. It contains the data as of `taken_at` and became restorable at `finished_at`."""
 
     finished_at: datetime
     taken_at: datetime
@@ -43,13 +43,17 @@ class RestorePoint:
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """What is known of the snapshots that there were, also of what is next to the time that is asked for, so that a gap
-    is known from its beginning to its end.
+    """The backup history from which RPO compliance is computed.
 
-    `points` were proven. `doubtful` ones were there, and nothing tells whether they were any good. `kept_at` are the
-    times of all that are there now, by which is known what the rules of `policy` can have removed; `lines_since`: since
-    when each removal leaves a line. `changes`: the log between them, None: none was recorded. `watching_since`: when
-    snapshots were first due.
+    It should extend beyond the evaluated window, so that gaps at the edges are known in full.
+
+    Attributes:
+    - `points`: The verified snapshots.
+    - `uncertain_points`: Snapshots that existed but whose validity is unknown.
+    - `retained_times`: The timestamps of the remaining snapshots, used to infer what `policy` may have deleted.
+    - `deletions_recorded_since`: The time from which every deletion has a record.
+    - `changes`: The change log, or None if no changes were recorded.
+    - `monitored_since`: When the first snapshot was due.
     """
 
     points: Sequence[RestorePoint]
@@ -63,9 +67,11 @@ class Past:
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """Time in which the objective was missed, or (`is_known` False) of which nothing tells. The best that could have
-    been restored when it began was taken at `taken_at`. `is_open`: nothing had ended it when it was looked at. `length`
-    is what lies in the time that was asked for, while `begin` and `end` may reach out of it."""
+    """A period in which the RPO was missed or, if `is_known` is false, cannot be evaluated.
+
+    `taken_at` is the time of the newest restorable data at the start of the period. `length` counts only the part
+    inside the evaluated window, although `start` and `end` may be outside it.
+    """
 
     begin: datetime
     end: datetime
@@ -80,18 +86,21 @@ class Stretch:
 
     @property
     def loss(self) -> timedelta | None:
-        """What would have been lost at its end; None: not known."""
+        """The potential data loss at the end of the period, or None if it is unknown."""
         return self.end - self.taken_at if self.is_known else None
 
     def within(self, since: datetime, until: datetime) -> timedelta:
-        """Return how much of it lies between two moments."""
+        """Return the duration of the overlap with the period from `since` to `until`."""
         return max(min(self.end, until) - max(self.begin, since), _NOTHING)
 
 
 @dataclass(frozen=True, slots=True)
 class RpoHistory:
-    """How the window went, from `since` to `until`. `worst` is the longest loss that is certain; `breaches` how often
-    the objective was missed. `share_wanted` of the `window` it is meant to be kept. `stretches` are in order."""
+    """RPO compliance from `since` to `until`.
+
+    `target_share` is the fraction of `window` in which the RPO should be met. `worst` is the largest confirmed
+    potential data loss. `gaps` is in chronological order.
+    """
 
     share_wanted: float
     window: timedelta
@@ -106,27 +115,27 @@ class RpoHistory:
 
     @property
     def share(self) -> float | None:
-        """Share of the known time in which the objective was kept; None: nothing is known."""
+        """The fraction of time in which the RPO was met, excluding unknown periods, or None if all of it is unknown."""
         known = self.kept + self.missed
         return self.kept / known if known else None
 
     @property
     def known_share(self) -> float:
-        """Share of the window of which anything is known."""
-        whole = self.until - self.since
-        return (self.kept + self.missed) / whole if whole else 0.0
+        """The fraction of the period for which RPO compliance is known."""
+        total = self.until - self.since
+        return (self.kept + self.missed) / total if total else 0.0
 
     @property
     def allowed(self) -> timedelta:
-        """How long the objective may be missed in a whole window, also where less of it is known.
+        """The error budget, which is how long the RPO may be missed per window.
 
-        By the known time alone, a new installation would have overdrawn its budget with its first minute.
+        It is based on the full window, because otherwise a new installation would exhaust it in the first minute.
         """
         return (1.0 - self.share_wanted) * self.window
 
     @property
     def budget_left(self) -> float | None:
-        """Share of the allowed misses that is left: 1 is all, 0 none, below 0 overdrawn; None: nothing is known."""
+        """The unused fraction of the error budget. It is negative if the budget is exceeded, and None without data."""
         if self.share is None:
             return None
         if not self.allowed:
@@ -135,70 +144,73 @@ class RpoHistory:
 
 
 def rpo_history(
-    past: Past, *, objective: timedelta, share_wanted: float, since: datetime, until: datetime, now: datetime
+    evidence: Past, *, objective: timedelta, share_wanted: float, since: datetime, until: datetime, now: datetime
 ) -> RpoHistory | None:
-    """Return how the objective was kept from `since` to `until`, of which `now` is the latest; None: nothing tells."""
-    points = sorted(point for point in past.points if point.finished_at <= now)
-    begun = min(filter(None, (past.watching_since, *(point.finished_at for point in points))), default=None)
-    if begun is None or begun >= until:
+    """Return RPO compliance from `since` to `until`, or None without data. `until` must not be later than `now`."""
+    points = sorted(point for point in evidence.points if point.finished_at <= now)
+    started_at = min(filter(None, (evidence.watching_since, *(point.finished_at for point in points))), default=None)
+    if started_at is None or started_at >= until:
         return None
     window = until - since
-    since = max(begun, since)
-    memory = _Memory.of(past, objective)
-    kept = missed = unknown = worst = _NOTHING
+    since = max(started_at, since)
+    classifier = _Memory.of(evidence, objective)
+    met = missed = unknown = worst = _NOTHING
     breaches = 0
-    stretches: list[Stretch] = []
-    for span in _with_log(_spans(points, begun=begun, until=now), points, past.changes):
+    gaps: list[Stretch] = []
+    for span in _with_log(_spans(points, begun=started_at, until=now), points, evidence.changes):
         if min(span.end, until) <= max(span.start, since):
             continue
-        found = list(memory.stretches(span))
-        lost = [each for each in found if each.is_known and each.within(since, until)]
-        missed_here = sum((each.within(since, until) for each in lost), _NOTHING)
-        unknown_here = sum((each.within(since, until) for each in found if not each.is_known), _NOTHING)
-        kept += min(span.end, until) - max(span.start, since) - missed_here - unknown_here
-        missed += missed_here
-        unknown += unknown_here
-        breaches += missed_here > _NOTHING
-        worst = max([worst, *(_loss(each, span, objective, until=until) for each in lost)])
-        if not (missed_here or unknown_here):
+        span_gaps = list(classifier.stretches(span))
+        span_breaches = [gap for gap in span_gaps if gap.is_known and gap.within(since, until)]
+        span_missed = sum((gap.within(since, until) for gap in span_breaches), _NOTHING)
+        span_unknown = sum((gap.within(since, until) for gap in span_gaps if not gap.is_known), _NOTHING)
+        met += min(span.end, until) - max(span.start, since) - span_missed - span_unknown
+        missed += span_missed
+        unknown += span_unknown
+        if span_missed > _NOTHING:
+            breaches += 1
+        worst = max([worst, *(_loss(gap, span, objective, until=until) for gap in span_breaches)])
+        if not (span_missed or span_unknown):
             worst = max(worst, span.loss_at(min(span.end, until)))
-        stretches += [each for each in found if each.within(since, until)]
-    joined = tuple(replace(each, length=each.within(since, until)) for each in _joined(stretches))
-    return RpoHistory(share_wanted, window, since, until, kept, missed, unknown, worst, breaches, joined)
+        gaps += [gap for gap in span_gaps if gap.within(since, until)]
+    merged = tuple(replace(gap, length=gap.within(since, until)) for gap in _joined(gaps))
+    return RpoHistory(share_wanted, window, since, until, met, missed, unknown, worst, breaches, merged)
 
 
 def point_of(snapshot: Snapshot) -> RestorePoint:
-    """Return what a snapshot is for this reckoning."""
     return RestorePoint.of(snapshot.taken_at, snapshot.restorable_since)
 
 
-def _loss(lost: Stretch, span: _Span, objective: timedelta, *, until: datetime) -> timedelta:
-    """Return the loss at the end of a missed time: since the snapshot before it, unless another may
-    have been between."""
-    end = min(lost.end, until)
-    is_sure = span.lag is not None or lost.begin == max(span.taken_at + objective, span.start)
-    return span.loss_at(end) if is_sure else objective + (end - lost.begin)
+def _loss(breach: Stretch, span: _Span, objective: timedelta, *, until: datetime) -> timedelta:
+    """Return the potential data loss at the end of a breach, or a lower bound if an unknown snapshot may have
+    existed.
+    """
+    end = min(breach.end, until)
+    is_exact = span.lag is not None or breach.begin == max(span.taken_at + objective, span.start)
+    return span.loss_at(end) if is_exact else objective + (end - breach.begin)
 
 
-def _joined(stretches: Iterable[Stretch]) -> Iterator[Stretch]:
-    """Yield them in order, those as one that follow each other without a break."""
+def _joined(gaps: Iterable[Stretch]) -> Iterator[Stretch]:
+    """Merge adjacent gaps that are both confirmed or both unknown."""
     last = None
-    for each in stretches:
-        if last is not None and last.end == each.begin and last.is_known == each.is_known:
-            last = Stretch(last.begin, each.end, last.taken_at, each.is_known, each.is_open)
+    for gap in gaps:
+        if last is not None and last.end == gap.begin and last.is_known == gap.is_known:
+            last = Stretch(last.begin, gap.end, last.taken_at, gap.is_known, gap.is_open)
             continue
         if last is not None:
             yield last
-        last = each
+        last = gap
     if last is not None:
         yield last
 
 
 @dataclass(frozen=True, slots=True)
 class _Span:
-    """From `start` to `end` the best that could have been restored was taken at `taken_at`. The one that ends it was
-    taken at `next_taken_at`; None: nothing ends it yet. `lag`: changes were recorded, and no more would have been lost
-    at any moment."""
+    """A period during which the newest restorable data dated from `taken_at`.
+
+    `next_taken_at` is the time of the next snapshot, if there is one. If changes were being recorded, `lag` is the
+    maximum data loss throughout the period.
+    """
 
     start: datetime
     end: datetime
@@ -211,19 +223,24 @@ class _Span:
 
 
 def _spans(points: Sequence[RestorePoint], *, begun: datetime, until: datetime) -> Iterator[_Span]:
-    """Yield the spans in order. Before the first snapshot all that is lost is what came since it was first due."""
+    """Yield the periods between snapshots in order.
+
+    Before the first snapshot, data loss is measured from `started_at`.
+    """
     start = begun
-    best = min([begun, *(point.taken_at for point in points[:1])])
+    newest_taken_at = min([begun, *(point.taken_at for point in points[:1])])
     for point in points:
-        yield _Span(start, point.finished_at, best, point.taken_at)
+        yield _Span(start, point.finished_at, newest_taken_at, point.taken_at)
         start = point.finished_at
-        best = max(best, point.taken_at)
-    yield _Span(start, until, best)
+        newest_taken_at = max(newest_taken_at, point.taken_at)
+    yield _Span(start, until, newest_taken_at)
 
 
 def _with_log(spans: Iterable[_Span], points: Sequence[RestorePoint], changes: KnownChanges | None) -> Iterator[_Span]:
-    """Yield the spans with the time in which changes were recorded apart. It helps from when its first snapshot was
-    finished, and after its end it is a restore point of that moment."""
+    """Split the spans at the boundaries of change log recordings.
+
+    A recording becomes usable when its base snapshot finishes. After it stops, its end serves as a restore point.
+    """
     if changes is None:
         yield from spans
         return
@@ -232,28 +249,31 @@ def _with_log(spans: Iterable[_Span], points: Sequence[RestorePoint], changes: K
     lag = changes.terms.interval
     covered_until = _EVER
     for span in spans:
-        place = span.start
-        for begin, end in recorded:
-            if min(end, span.end) <= max(begin, place):
+        cursor = span.start
+        for start, end in recorded:
+            if min(end, span.end) <= max(start, cursor):
                 continue
-            if begin > place:
-                yield _Span(place, begin, max(span.taken_at, covered_until), span.next_taken_at)
-            recorded_from = max(begin, place)
-            place = min(end, span.end)
-            covered_until = place
-            yield _Span(recorded_from, place, place - lag, lag=lag)
-        if place < span.end or span.start == span.end:
-            yield _Span(place, span.end, max(span.taken_at, covered_until), span.next_taken_at)
+            if start > cursor:
+                yield _Span(cursor, start, max(span.taken_at, covered_until), span.next_taken_at)
+            recorded_from = max(start, cursor)
+            cursor = min(end, span.end)
+            covered_until = cursor
+            yield _Span(recorded_from, cursor, cursor - lag, lag=lag)
+        if cursor < span.end or span.start == span.end:
+            yield _Span(cursor, span.end, max(span.taken_at, covered_until), span.next_taken_at)
 
 
 @dataclass(frozen=True, slots=True)
 class _Memory:
-    """Of what time every snapshot is known that there was.
+    """Distinguishes RPO breaches from periods that a deleted or untrusted snapshot may have covered.
 
-    What was taken from `complete_from` on and removed is known: rules that keep each snapshot reach so far, or its
-    removal left a line; and the newest proven one always stays. A rule that keeps the newest of each hour or day tells
-    something too: within its `buckets`, nothing was taken between a snapshot and the beginning of the bucket of the
-    next one. `forgotten`: changes were recorded then, and their log is not kept any more.
+    Every snapshot taken since `complete_from` is accounted for, because it was retained or its deletion was recorded.
+
+    `buckets` describes the hourly and daily retention rules. Each entry has the start of the oldest retained bucket and
+    a function that returns the bucket start for a timestamp. These rules keep the newest snapshot per bucket, so none
+    was taken between a retained snapshot and the start of the next retained snapshot's bucket.
+
+    `expired_log` is the period whose change log was recorded but is no longer retained.
     """
 
     objective: timedelta
@@ -266,60 +286,63 @@ class _Memory:
     def of(cls, past: Past, objective: timedelta) -> _Memory:
         policy = past.policy
         newest_first = sorted(past.kept_at, reverse=True)
-        forgotten = past.changes.forgotten if past.changes is not None else None
-        if policy.is_empty or not newest_first:  # without a proven snapshot nothing is removed at all
-            return cls(objective, _EVER, past.doubtful, forgotten)
-        last = max(policy.keep_last, policy.min_restore_points, 1)
-        marks = [newest_first[min(last, len(newest_first)) - 1], *([past.lines_since] if past.lines_since else [])]
+        expired_log = past.changes.forgotten if past.changes is not None else None
+        if policy.is_empty or not newest_first:  # retention deletes nothing until a verified snapshot exists
+            return cls(objective, _EVER, past.doubtful, expired_log)
+        keep_count = max(policy.keep_last, policy.min_restore_points, 1)
+        cutoffs = [newest_first[min(keep_count, len(newest_first)) - 1]]
+        if past.lines_since:
+            cutoffs.append(past.lines_since)
         if policy.keep_within is not None:
             kept_since = newest_first[0] - policy.keep_within
-            marks.append([taken_at for taken_at in newest_first if taken_at >= kept_since][-1])
+            cutoffs.append([taken_at for taken_at in newest_first if taken_at >= kept_since][-1])
         buckets = []
         for count, start_of in ((policy.keep_hourly, _hour_of), (policy.keep_daily, _day_of)):
             in_zone = partial(start_of, zone=policy.time_zone)
             starts = list(dict.fromkeys(map(in_zone, newest_first)))[:count]
             if starts:
                 buckets.append((starts[-1], in_zone))
-        return cls(objective, min(marks), past.doubtful, forgotten, tuple(buckets))
+        return cls(objective, min(cutoffs), past.doubtful, expired_log, tuple(buckets))
 
     def stretches(self, span: _Span) -> Iterator[Stretch]:
-        """Yield the time of a span in which the objective was missed, and that of which it is not known, in order."""
+        """Yield the breaches and unknown periods within a span, in chronological order."""
         if span.lag is not None:
             if span.lag > self.objective:
                 yield Stretch(span.start, span.end, span.taken_at)
             return
-        place = limit = min(max(span.taken_at + self.objective, span.start), span.end)
-        is_open = span.next_taken_at is None
-        for begin, end in self._doubts(span, since=limit):
-            if begin > place:
-                yield Stretch(place, begin, span.taken_at)
-            if end > max(begin, place):
+        cursor = limit = min(max(span.taken_at + self.objective, span.start), span.end)
+        is_ongoing = span.next_taken_at is None
+        for start, end in self._doubts(span, since=limit):
+            if start > cursor:
+                yield Stretch(cursor, start, span.taken_at)
+            if end > max(start, cursor):
                 yield Stretch(
-                    max(begin, place), end, span.taken_at, is_known=False, is_open=is_open and end == span.end
+                    max(start, cursor), end, span.taken_at, is_known=False, is_open=is_ongoing and end == span.end
                 )
-            place = max(place, end)
-        if place < span.end:
-            yield Stretch(place, span.end, span.taken_at, is_open=is_open)
+            cursor = max(cursor, end)
+        if cursor < span.end:
+            yield Stretch(cursor, span.end, span.taken_at, is_open=is_ongoing)
 
     def _doubts(self, span: _Span, *, since: datetime) -> list[tuple[datetime, datetime]]:
-        """Return the times in which something may have been there that would have kept the objective, in order."""
-        found = [(point.finished_at, point.taken_at + self.objective) for point in self.doubtful]
-        found += [self.forgotten] if self.forgotten is not None else []
+        """Return the sorted periods in which a deleted or untrusted backup may have satisfied the RPO."""
+        periods = [(point.finished_at, point.taken_at + self.objective) for point in self.doubtful]
+        if self.forgotten is not None:
+            periods.append(self.forgotten)
         if span.next_taken_at is not None:
             ends = [
                 start_of(span.next_taken_at) for first, start_of in self.buckets if start_of(span.taken_at) >= first
             ]
-            # What was taken before everything is known helps for as long as the objective, and no longer.
+            # An unknown snapshot taken before `complete_from` could satisfy the RPO for at most `objective` longer.
             is_complete = self.complete_from <= span.taken_at
-            helps_until = _EVER if is_complete else self.complete_from + self.objective
-            found.append((max([since, *ends]), helps_until))
-        clipped = [(max(begin, since), min(end, span.end)) for begin, end in found]
-        return sorted((begin, end) for begin, end in clipped if begin < end)
+            covered_until = _EVER if is_complete else self.complete_from + self.objective
+            periods.append((max([since, *ends]), covered_until))
+        clipped = [(max(start, since), min(end, span.end)) for start, end in periods]
+        return sorted((start, end) for start, end in clipped if start < end)
 
 
-def _hour_of(moment: datetime, *, zone: tzinfo) -> datetime:
-    return moment.astimezone(zone).replace(minute=0, second=0, microsecond=0).astimezone(UTC)
+def _hour_of(timestamp: datetime, *, zone: tzinfo) -> datetime:
+    return timestamp.astimezone(zone).replace(minute=0, second=0, microsecond=0).astimezone(UTC)
 
 
-def _day_of(moment: datetime, *, zone: tzinfo) -> datetime:
-    return _hour_of(moment.astimezone(zone).replace(hour=0), zone=zone)
+def _day_of(timestamp: datetime, *, zone: tzinfo) -> datetime:
+    return _hour_of(timestamp.astimezone(zone).replace(hour=0), zone=zone)

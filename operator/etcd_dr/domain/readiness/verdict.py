@@ -1,14 +1,11 @@
-"""Could this cluster be recovered right now? One verdict with its reasons, from what is stored and what was tried.
+"""Determines whether a cluster could be recovered right now, and explains why.
 
-- The verdict is about the way back that is always there: the newest proven snapshot, and the log of changes behind it
-  where one is recorded. A survivor's own data may lose less; that is for domain/recovery to say on the day.
-- What cannot be seen from the store (whether a person holds the key and the kit) is never guessed at: it is a reason
-  until it was tried.
-- Each rule looks at the facts for one thing, and says it with its weight and what to do next. They stand in the order
-  in which a person would ask: is there anything to recover from, is that still so, was it ever tried, will there be a
-  newer one, is all there that a recovery needs beside the data.
-- A recovery takes as long as drills measured (domain/readiness/objectives.py), and what the nodes add. No drill stops a
-  member, builds a second data directory or places one on a node, so that part always comes from typical rates.
+The verdict covers recovery from the newest verified snapshot and any change log that follows it. A surviving member may
+have newer data, but `domain/recovery` assesses that during an incident. Prerequisites that the store cannot confirm,
+such as access to the private key, are reported until they have been tested.
+
+Each rule checks one concern and yields reasons with a severity and a hint. Reasons of equal severity are displayed in
+the order in which their rules are defined, so the most basic checks come first.
 """
 
 from __future__ import annotations
@@ -66,14 +63,18 @@ _HALF = 50.0
 
 @dataclass(frozen=True, slots=True)
 class ReadinessTerms:
-    """What the configuration asks of this cluster.
+    """The configuration that a cluster's readiness is evaluated against.
 
-    `drill_max_age`: how old the last good drill may be; None: nobody said. `thresholds`: when a snapshot is too old, in
-    intervals of the schedule. `rto_objective` is the RTO that is hoped for. `keeps_companions`: whether files beside
-    the database are asked for. `trusts_signers`: whether signers are trusted by name. `reading_max_age`: how old a
-    reading of the store may be before it says nothing about now. `mass_deletion_hold`: how long a mass deletion is
-    reported. `is_watched`: another tool takes the snapshots. `changes`: how changes are recorded between them.
-    `server`: a distribution such as k3s runs the cluster's etcd.
+    Attributes:
+    - `drill_max_age`: The maximum age of the last successful drill, or None if it is not configured.
+    - `thresholds`: The snapshot age limits, in multiples of the schedule interval.
+    - `keeps_companions`: Whether companion files are configured.
+    - `trusts_signers`: Whether trusted signers are configured.
+    - `reading_max_age`: How long a read of the store is considered current.
+    - `mass_deletion_hold`: How long a mass deletion continues to be reported.
+    - `is_external`: Whether another tool takes the snapshots.
+    - `changes`: The change log settings.
+    - `server`: The distribution that embeds etcd, such as k3s, if any.
     """
 
     platform: str = "etcd"
@@ -94,13 +95,13 @@ class ReadinessTerms:
 class ReadinessFacts:
     """The inputs of a readiness verdict at `now`.
 
-    `catalogue` is the last successful read of the store, from `read_at`. `store_failure` is the reason why there is no
-    newer one. `failures` counts consecutive failed scheduled runs. `differences` are those between the snapshot and the
-    current nodes and logins. `watched` describes external backups.
+    `catalog` was last read successfully at `read_at`, and `store_failure` is the error from a later attempt. `failures`
+    counts consecutive failed scheduled runs. `differences` compares the snapshot with the current nodes and
+    credentials.
 
-    These fields are None if they do not apply: `quorum` if the members were not queried, `tripwire` without
-    mass-deletion detection, `policy` if the slow retention forecast is skipped, and `changes` without a change log.
-    `node_access` is None for the operator, which does not run restores. It is empty if the nodes are unknown.
+    These fields are None if they do not apply: `quorum` if the members were not queried, `mass_deletion` if detection
+    is disabled, `policy` if the slow retention forecast is skipped, and `changes` without a change log. `node_access`
+    is None for the operator, which does not run restores. It is empty if the nodes are unknown.
     """
 
     cluster: str
@@ -123,20 +124,19 @@ class ReadinessFacts:
 
     @property
     def stored(self) -> Catalogue:
-        """The catalogue; an empty one where the store was never read."""
         return self.catalogue or Catalogue(self.cluster, ())
 
     @property
     def source(self) -> Snapshot | None:
-        """The snapshot that a recovery would begin with: the newest proven one."""
+        """The newest verified snapshot, which a recovery would restore."""
         return self.stored.newest_proven
 
 
 class Weight(StrEnum):
-    """What a reason does to the answer, from least to most; compare with `rank`.
+    """The effect of a reason on the verdict, in ascending order. Use `rank` to compare values.
 
-    A `note` is worth knowing and changes nothing. A `reservation` makes it `yes-but`, a `doubt` makes it unknown, an
-    `obstacle` makes it no.
+    `NOTE` has no effect. `WARNING` makes the verdict `yes-but`, `UNKNOWN` makes it `unknown`, and `BLOCKER` makes it
+    `no`.
     """
 
     NOTE = "note"
@@ -151,10 +151,10 @@ class Weight(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ReadinessReason:
-    """One thing that speaks for or against. `code` is stable (docs/concepts/recovery-readiness.md lists all).
+    """One reason for a readiness verdict.
 
-    `summary` is lowercase without a full stop; `next_step` is full sentences with a command that can be pasted, empty
-    where there is nothing to do.
+    `code` is stable and is listed in docs/concepts/recovery-readiness.md. `summary` is a lowercase phrase without a
+    period. `next_step` is a hint in complete sentences, or an empty string if no action is needed.
     """
 
     code: str
@@ -167,18 +167,25 @@ Rule = Callable[[ReadinessFacts], Iterator[ReadinessReason]]
 _RULES: list[Rule] = []
 
 
-def _reason(weight: Weight) -> Callable[..., ReadinessReason]:
-    """Return what makes reasons of this weight, from code, summary and next step."""
-    return lambda code, summary, next_step="": ReadinessReason(code, weight, summary, next_step)
+def _note(code: str, summary: str, next_step: str = "") -> ReadinessReason:
+    return ReadinessReason(code, Weight.NOTE, summary, next_step)
 
 
-_note, _reservation, _doubt, _obstacle = map(_reason, Weight)
+def _reservation(code: str, summary: str, next_step: str = "") -> ReadinessReason:
+    return ReadinessReason(code, Weight.RESERVATION, summary, next_step)
 
 
-def _judged(judged: Finding | Judgement) -> ReadinessReason:
-    """Return what another rule has found as a reason."""
-    weighed = _note if judged.severity is Severity.INFO else _reservation
-    return weighed(judged.code, judged.summary, judged.next_step)
+def _doubt(code: str, summary: str, next_step: str = "") -> ReadinessReason:
+    return ReadinessReason(code, Weight.DOUBT, summary, next_step)
+
+
+def _obstacle(code: str, summary: str, next_step: str = "") -> ReadinessReason:
+    return ReadinessReason(code, Weight.OBSTACLE, summary, next_step)
+
+
+def _judged(evaluation: Finding | Judgement) -> ReadinessReason:
+    build_reason = _note if evaluation.severity is Severity.INFO else _reservation
+    return build_reason(evaluation.code, evaluation.summary, evaluation.next_step)
 
 
 def _rule(rule: Rule) -> Rule:
@@ -187,17 +194,17 @@ def _rule(rule: Rule) -> Rule:
 
 
 def _on_source(rule: Callable[[ReadinessFacts, Snapshot], Iterator[ReadinessReason]]) -> Rule:
-    """A rule on the snapshot that a recovery would begin with, where there is one."""
+    """Register a rule that receives the newest verified snapshot and is skipped if there is none."""
     return _rule(lambda facts: rule(facts, facts.source) if facts.source is not None else iter(()))
 
 
 def reasons_for(facts: ReadinessFacts, rpo: RpoStatus | None, rto: RtoStatus | None) -> tuple[ReadinessReason, ...]:
-    """Return all reasons, the weightiest first, then in the order of the rules."""
-    found = [reason for rule in _RULES for reason in rule(facts)]
-    for code, standing in (("objective.rpo", rpo), ("objective.rto", rto)):
-        if standing is not None and standing.status in _OBJECTIVES:
-            found.append(_OBJECTIVES[standing.status](code, standing.reason, standing.next_step))
-    return tuple(sorted(found, key=lambda reason: -reason.weight.rank))
+    """Run all rules and return their reasons, sorted by descending severity and then by rule order."""
+    reasons = [reason for rule in _RULES for reason in rule(facts)]
+    for code, objective in (("objective.rpo", rpo), ("objective.rto", rto)):
+        if objective is not None and objective.status in _OBJECTIVES:
+            reasons.append(_OBJECTIVES[objective.status](code, objective.reason, objective.next_step))
+    return tuple(sorted(reasons, key=lambda reason: -reason.weight.rank))
 
 
 _OBJECTIVES = {ObjectiveStatus.BROKEN: _reservation, ObjectiveStatus.AT_RISK: _note}
@@ -233,12 +240,17 @@ def _hidden_snapshots(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 def _nothing_proven(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if facts.catalogue is None or facts.source is not None:
         return
-    stored = facts.catalogue
+    catalogue = facts.catalogue
     limits = facts.terms.thresholds
-    judged = judge_nothing_proven(stored, now=facts.now, interval=facts.schedule_gap, thresholds=limits)
-    judged = judged.where_watched(is_watched=facts.terms.is_watched)
-    code = "snapshot.none_proven" if stored.snapshots else "signature.none" if stored.unsigned else "snapshot.none"
-    yield _obstacle(code, judged.summary, judged.next_step)
+    evaluation = judge_nothing_proven(catalogue, now=facts.now, interval=facts.schedule_gap, thresholds=limits)
+    evaluation = evaluation.where_watched(is_watched=facts.terms.is_watched)
+    if catalogue.snapshots:
+        code = "snapshot.none_proven"
+    elif catalogue.unsigned:
+        code = "signature.none"
+    else:
+        code = "snapshot.none"
+    yield _obstacle(code, evaluation.summary, evaluation.next_step)
 
 
 @_rule
@@ -258,58 +270,61 @@ def _quorum(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 @_on_source
 def _newest(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     newest = facts.stored.newest or source
-    judged = judge_newest(newest, source).where_watched(is_watched=facts.terms.is_watched)
-    if not judged.is_well:
+    evaluation = judge_newest(newest, source).where_watched(is_watched=facts.terms.is_watched)
+    if not evaluation.is_well:
         code = "snapshot.newest_damaged" if newest.is_damaged else "snapshot.newest_unproven"
-        yield _reservation(code, judged.summary, judged.next_step)
+        yield _reservation(code, evaluation.summary, evaluation.next_step)
 
 
 @_rule
 def _mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    """Where snapshots are taken by hand or by cron, nobody counts keys in between and pins anything. An operator does,
-    and knows a sharp fall from one that took all night, as that of batch jobs."""
-    trip = open_trip(facts.stored, hold=facts.terms.mass_deletion_hold, now=facts.now)
-    if trip is not None:
+    """Report a mass deletion detected by the operator, or a large drop in key count between on-demand snapshots.
+
+    Scheduled snapshots are not compared here. The operator monitors the key count between them, and can distinguish a
+    sudden deletion from a gradual decline such as batch job cleanup.
+    """
+    deletion = open_trip(facts.stored, hold=facts.terms.mass_deletion_hold, now=facts.now)
+    if deletion is not None:
         yield _reservation(
             "data.mass_deletion",
-            f"{trip.fall.percent:.0f}% of all keys were deleted at {trip.fall.at:%Y-%m-%d %H:%M} UTC and may be "
-            f"missing from the newest snapshot; snapshot {trip.snapshot_id} contains them",
-            hint("Review the deletion before you start a restore.", undo_step(trip.fall)),
+            f"{deletion.fall.percent:.0f}% of all keys were deleted at {deletion.fall.at:%Y-%m-%d %H:%M} UTC and may "
+            f"be missing from the newest snapshot; snapshot {deletion.snapshot_id} contains them",
+            hint("Review the deletion before you start a restore.", undo_step(deletion.fall)),
         )
         return
-    fall = fall_between_snapshots(facts.stored, facts.tripwire) if facts.tripwire is not None else None
-    if fall is None or fall.percent < _HALF:
+    drop = fall_between_snapshots(facts.stored, facts.tripwire) if facts.tripwire is not None else None
+    if drop is None or drop.percent < _HALF:
         return
-    before, newest = [each for each in facts.stored.snapshots if each.is_proven][-2:]
+    before, newest = [snapshot for snapshot in facts.stored.snapshots if snapshot.is_proven][-2:]
     if before.summary.reason == newest.summary.reason == "on-demand":
         yield _reservation(
             "data.mass_deletion",
-            f"the newest snapshot has {count(fall.keys_after, 'key')}, down from {fall.keys_before} in the previous "
+            f"the newest snapshot has {count(drop.keys_after, 'key')}, down from {drop.keys_before} in the previous "
             "snapshot",
             hint(
                 "If the deletion was unintentional, pin the previous snapshot:",
                 ShellCommand(f"etcd-dr snapshot pin {before.id}"),
-                undo_step(fall),
+                undo_step(drop),
             ),
         )
 
 
 @_rule
 def _clock(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    if (judged := judge_clock(facts.stored, now=facts.now)) is not None:
-        yield _judged(judged)
+    if (evaluation := judge_clock(facts.stored, now=facts.now)) is not None:
+        yield _judged(evaluation)
 
 
 @_on_source
 def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     gap = facts.schedule_gap
-    is_watched = facts.terms.is_watched
-    judged = judge_age(
-        source.taken_at, now=facts.now, interval=gap, thresholds=facts.terms.thresholds, is_external=is_watched
+    is_external = facts.terms.is_watched
+    evaluation = judge_age(
+        source.taken_at, now=facts.now, interval=gap, thresholds=facts.terms.thresholds, is_external=is_external
     )
-    judged = judged.where_watched(is_watched=is_watched)
-    is_stale = not judged.is_well and judged.age is not None and not facts.stored.new_beginning
-    if gap is None and is_watched and not is_stale:
+    evaluation = evaluation.where_watched(is_watched=is_external)
+    is_stale = not evaluation.is_well and evaluation.age is not None and not facts.stored.new_beginning
+    if gap is None and is_external and not is_stale:
         summary = "the backup schedule is not known yet, so a daily schedule is assumed"
         yield _note(
             "schedule.none",
@@ -317,8 +332,8 @@ def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
             "The schedule will be inferred from the backup files. To set it now, add a schedule for the cluster in "
             "etcd-dr.yaml.",
         )
-    elif gap is None and not is_watched:
-        so_far = f" ({hours(judged.age)} so far)" if judged.age is not None else ""
+    elif gap is None and not is_external:
+        so_far = f" ({hours(evaluation.age)} so far)" if evaluation.age is not None else ""
         yield _reservation(
             "schedule.none",
             f"no snapshot schedule is configured, so the potential data loss keeps growing{so_far}",
@@ -328,17 +343,16 @@ def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
             ),
         )
     elif is_stale:
-        yield _reservation("snapshot.stale", judged.summary, judged.next_step)
+        yield _reservation("snapshot.stale", evaluation.summary, evaluation.next_step)
 
 
 @_rule
 def _files_and_changes(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    """What is said of another tool's files, and of the log of changes."""
-    proven_at = facts.source.taken_at if facts.source is not None else None
+    verified_at = facts.source.taken_at if facts.source is not None else None
     if facts.watched is not None:
-        yield from map(_judged, judge_files(facts.watched, good_at=proven_at))
+        yield from map(_judged, judge_files(facts.watched, good_at=verified_at))
     if facts.changes is not None:
-        yield from map(_judged, judge_changes(facts.changes, proven_at=proven_at))
+        yield from map(_judged, judge_changes(facts.changes, proven_at=verified_at))
 
 
 @_rule
@@ -357,8 +371,8 @@ def _node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readiness
     if facts.terms.server is not None:
         return  # k3s, RKE2 and k0s are restored with their own commands
     if not facts.node_access:
-        weighed = _note if facts.node_access is None else _reservation
-        yield weighed(
+        build_reason = _note if facts.node_access is None else _reservation
+        yield build_reason(
             "nodes.not_checked",
             "access to the nodes was not checked, so it is unknown whether a restore can start",
             hint(
@@ -373,27 +387,27 @@ def _node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readiness
             nodes_by_cause.setdefault(node.failure.message, []).append(node.name)
             hints.setdefault(node.failure.message, node.failure.next_step)
     has_no_access = all(node.failure is not None for node in facts.node_access)
-    weighed = _obstacle if has_no_access else _reservation
+    build_reason = _obstacle if has_no_access else _reservation
     for cause, names in nodes_by_cause.items():
         summary = f"cannot access {', '.join(names) or 'the nodes'} from this machine for a restore: {cause}"
-        yield weighed("nodes.no_access", summary, hints[cause])
+        yield build_reason("nodes.no_access", summary, hints[cause])
 
 
 @_rule
 def _surroundings(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    for each in facts.differences:
-        weighed = _reservation if each.hinders else _note
-        yield weighed(each.code, each.summary, each.before or each.after)
+    for difference in facts.differences:
+        build_reason = _reservation if difference.hinders else _note
+        yield build_reason(difference.code, difference.summary, difference.before or difference.after)
 
 
 @_on_source
 def _drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
-    stored = facts.stored
-    drilled_at = stored.last_good_drill_at
-    recovered = stored.recovered
-    judged = judge_drills(stored, now=facts.now, max_age=facts.terms.drill_max_age)
-    if not judged.is_well:
-        yield _judged(judged)
+    catalogue = facts.stored
+    drilled_at = catalogue.last_good_drill_at
+    recovered = catalogue.recovered
+    evaluation = judge_drills(catalogue, now=facts.now, max_age=facts.terms.drill_max_age)
+    if not evaluation.is_well:
+        yield _judged(evaluation)
     elif recovered is not None and (drilled_at is None or recovered.at > drilled_at):
         since = hours(facts.now - recovered.at)
         summary = (
@@ -405,14 +419,22 @@ def _drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReaso
 
 @_on_source
 def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    """Whatever key opened a stored object was one of its recipients; so where those are all
-    recipients of `source`, it opens that, too."""
+    """Warn if there is no evidence that a private key for the snapshot is available.
+
+    Decrypting another snapshot counts as evidence if all of its recipients are also recipients of `source`.
+    """
     keys = recipients_of(source.manifest.stages)
     recovered = facts.stored.recovered
-    opened = (s for s in facts.stored.snapshots if s.opened_at or (recovered and recovered.snapshot_id == s.summary.id))
-    was_opened = any(s.is_encrypted and keys.issuperset(s.summary.recipients) for s in opened)
+    decrypted = (
+        snapshot
+        for snapshot in facts.stored.snapshots
+        if snapshot.opened_at or (recovered and recovered.snapshot_id == snapshot.summary.id)
+    )
+    was_decrypted = any(
+        snapshot.is_encrypted and keys.issuperset(snapshot.summary.recipients) for snapshot in decrypted
+    )
     has_key = bool(keys & facts.keys_at_hand.recipients)
-    if source.summary.is_encrypted and not was_opened and not has_key:
+    if source.summary.is_encrypted and not was_decrypted and not has_key:
         yield _reservation(
             "key.never_tried",
             "the private key may be unavailable: no successful snapshot decryption has been recorded",
@@ -426,25 +448,29 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
 
 @_rule
 def _keys_not_at_hand(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    """An older snapshot under another key is a note: keys are rotated. That a recovery would need a
-    key from elsewhere is more."""
-    stored = facts.stored
+    """Report snapshots whose private keys are unavailable.
+
+    A missing key for older snapshots is only a note, because that is normal after a key rotation.
+    """
+    catalogue = facts.stored
     source = facts.source
     keys = facts.keys_at_hand
-    kept = facts.changes.kept if facts.changes is not None else None
-    for needed in needed_keys(stored.snapshots, keys):
+    retained_changes = facts.changes.kept if facts.changes is not None else None
+    for needed in needed_keys(catalogue.snapshots, keys):
         ids = needed.snapshot_ids
-        stay = expected_stay(stored, ids, facts.policy, now=facts.now, interval=facts.schedule_gap, changes=kept)
-        summary = f"{needed.summary}; {stay}" if stay is not None else needed.summary
+        retention = expected_stay(
+            catalogue, ids, facts.policy, now=facts.now, interval=facts.schedule_gap, changes=retained_changes
+        )
+        summary = f"{needed.summary}; {retention}" if retention is not None else needed.summary
         if needed.is_at_hand is False and source is not None and str(source.id) in ids:
             yield _reservation("key.not_at_hand", summary, needed.next_step)
         else:
             yield _note("key.of_older", summary, needed.next_step)
-    if following := missing_for_the_next(stored.snapshots, keys):
+    if missing_recipients := missing_for_the_next(catalogue.snapshots, keys):
         yield _reservation(
             "key.next_not_at_hand",
-            f"the next snapshot will require the private key for {' or '.join(sorted(following))}, which is not "
-            "available",
+            f"the next snapshot will require the private key for {' or '.join(sorted(missing_recipients))}, which is "
+            "not available",
             hint(
                 "Take a snapshot, then run a drill on a machine that has that private key:",
                 ShellCommand("etcd-dr snapshot save"),
@@ -455,27 +481,27 @@ def _keys_not_at_hand(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 @_on_source
 def _companions(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    kept = source.manifest.companions
+    companions = source.manifest.companions
     server = facts.terms.server
     if server is not None and server.token_file:
-        yield _server_token(server, kept, is_watched=facts.terms.is_watched)
-    if kept is not None and kept.missing:
-        names = ", ".join(entry.name for entry in kept.missing[:3])
-        more = f" and {len(kept.missing) - 3} more" if len(kept.missing) > 3 else ""
+        yield _server_token(server, companions, is_watched=facts.terms.is_watched)
+    if companions is not None and companions.missing:
+        names = ", ".join(entry.name for entry in companions.missing[:3])
+        more = f" and {len(companions.missing) - 3} more" if len(companions.missing) > 3 else ""
         summary = f"companion files that a recovery requires are missing from the snapshot: {names}{more}"
         yield _reservation(
             "companions.missing",
             summary,
             hint("Show which files are missing and why:", ShellCommand(f"etcd-dr snapshot show {source.id}")),
         )
-    elif kept is None and facts.terms.keeps_companions:
+    elif companions is None and facts.terms.keeps_companions:
         summary = "the snapshot includes none of the configured companion files"
         yield _reservation(
             "companions.missing",
             summary,
             hint("Take a new snapshot that includes them:", ShellCommand("etcd-dr snapshot save")),
         )
-    elif kept is None and server is None:
+    elif companions is None and server is None:
         yield _note(
             "companions.not_kept",
             "the nodes' certificates and manifests are not stored with the snapshots, so a recovery on new machines "
@@ -486,18 +512,20 @@ def _companions(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessRe
         )
 
 
-def _server_token(server: Server, kept: CompanionsFacts | None, *, is_watched: bool) -> ReadinessReason:
-    """k3s and RKE2 keep all certificates in the database, closed with the token. Of another tool's
-    files the token is compared."""
+def _server_token(server: Server, companions: CompanionsFacts | None, *, is_watched: bool) -> ReadinessReason:
+    """Report that a restore requires the server token, which k3s and RKE2 use to encrypt their stored certificates.
+
+    For external backups, this is only a note because the token is checked against the backup files separately.
+    """
     code = "restore.server_token"
     file = server.token_file
     steps = "See `etcd-dr docs restore-an-external-backup` for the restore procedure."
-    told = f"restoring requires the {server.distribution.name} restore command and the server token"
-    if is_watched or any(entry.name.endswith(file) for entry in (kept.files if kept else ())):
-        return _note(code, told, steps)
+    summary = f"restoring requires the {server.distribution.name} restore command and the server token"
+    if is_watched or any(entry.name.endswith(file) for entry in (companions.files if companions else ())):
+        return _note(code, summary, steps)
     return _reservation(
         code,
-        f"{told}, but the token is not stored with the snapshots",
+        f"{summary}, but the token is not stored with the snapshots",
         f"Add {file} to companions.files in etcd-dr.yaml, and keep a copy outside the cluster. {steps}",
     )
 
@@ -509,11 +537,13 @@ def _changes(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 @_rule
 def _pins(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    """Somebody relies on a pinned snapshot, and hears of no other damage than that of the newest."""
-    for each in facts.stored.snapshots:
-        if each.pin is not None and each.is_damaged:
-            reason = each.pin.reason or "no reason given"
-            summary = f"snapshot {each.id} is damaged ({each.damage}); it was pinned by {each.pin.by}: {reason}"
+    """Report damaged pinned snapshots. Users rely on them, and the other rules check only the newest snapshot."""
+    for snapshot in facts.stored.snapshots:
+        if snapshot.pin is not None and snapshot.is_damaged:
+            reason = snapshot.pin.reason or "no reason given"
+            summary = (
+                f"snapshot {snapshot.id} is damaged ({snapshot.damage}); it was pinned by {snapshot.pin.by}: {reason}"
+            )
             yield _note(
                 "pin.damaged",
                 summary,
@@ -526,8 +556,8 @@ def _pins(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 @_rule
 def _key_files(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    if (closed := closed_in(facts.stored)) is not None:
-        yield _reservation("secrets.closed", closed.summary, closed.next_step)
+    if (undecryptable := closed_in(facts.stored)) is not None:
+        yield _reservation("secrets.closed", undecryptable.summary, undecryptable.next_step)
 
 
 @_on_source
@@ -541,7 +571,7 @@ def _level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
                 ShellCommand("etcd-dr snapshot verify --level consistent"),
             ),
         )
-    if sum(s.is_proven and facts.stored.counts(s) for s in facts.stored.snapshots) == 1:
+    if sum(snapshot.is_proven and facts.stored.counts(snapshot) for snapshot in facts.stored.snapshots) == 1:
         yield _note("snapshot.only_one", "only one verified snapshot exists, so there is no fallback copy")
 
 
@@ -567,9 +597,9 @@ def _signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 
 class Recoverable(StrEnum):
-    """The answer, one for each weight that a reason can have, in their order.
+    """The readiness verdict. The members must be in the same order as the corresponding `ReadinessSeverity` members.
 
-    `unknown` means that the store cannot be asked now; what it said last is shown beside it.
+    `UNKNOWN` means that the store cannot currently be read, so its last known state is reported.
     """
 
     YES = "yes"
@@ -579,21 +609,22 @@ class Recoverable(StrEnum):
 
     @property
     def words(self) -> str:
-        """The answer for display: `yes`, `yes, with warnings`, `unknown` or `no`."""
+        """The verdict for display: `yes`, `yes, with warnings`, `unknown` or `no`."""
         return "yes, with warnings" if self is Recoverable.YES_BUT else self.value
 
     @property
     def exit_status(self) -> int:
-        """What a Nagios plugin would end with: 0 yes, 1 yes-but, 2 no, 3 unknown."""
+        """The Nagios-style exit status: 0 for yes, 1 for yes with warnings, 2 for no and 3 for unknown."""
         return {Recoverable.YES: 0, Recoverable.YES_BUT: 1, Recoverable.NO: 2, Recoverable.UNKNOWN: 3}[self]
 
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """How long a recovery from a snapshot would take, in seconds, without the time that people need.
+    """The estimated duration of a recovery from a snapshot, excluding human response time.
 
-    `restore_seconds` is fetching, proving, restoring and starting, as `basis` has it; `nodes_seconds` is what a drill
-    does not do: stopping etcd, building for the further members, placing the data, from typical rates.
+    `restore_seconds` covers downloading, verifying and restoring the snapshot, and starting etcd. `nodes_seconds`
+    covers stopping etcd and installing the data on the nodes. Drills skip those steps, so it is always based on typical
+    rates.
     """
 
     restore_seconds: float
@@ -609,11 +640,10 @@ class Estimate:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The verdict on one cluster. `as_of`: when the store was last read; None: never.
+    """The readiness verdict for a cluster, with its reasons in descending order of severity.
 
-    `source` is the snapshot that a recovery would begin with; without one there is no loss and no estimate.
-    `rpo` and `rto` say how the objectives stand. `reasons` go from the weightiest to the least, then in the order of
-    the rules.
+    `as_of` is when the store was last read, or None if it never was. `source` is the snapshot that a recovery would
+    restore. If there is no such snapshot, `rpo`, `rto` and `estimate` are also None.
     """
 
     cluster: str
@@ -628,21 +658,21 @@ class Readiness:
 
     @property
     def summary(self) -> str:
-        """The verdict in one line, with the weightiest reason."""
-        first = next((r.summary for r in self.reasons if r.weight is not Weight.NOTE), "")
+        """The verdict and its most severe reason, on one line."""
+        first = next((reason.summary for reason in self.reasons if reason.weight is not Weight.NOTE), "")
         return f"{self.answer.words}: {first}" if first else self.answer.words
 
 
 def judge_readiness(facts: ReadinessFacts) -> Readiness:
-    """Return the verdict that the facts allow: that of the weightiest reason, `yes` where there is none."""
+    """Evaluate a cluster's readiness. The most severe reason determines the verdict, which is `YES` by default."""
     source = facts.source
-    terms = facts.terms
+    settings = facts.terms
     rpo = rto = estimate = None
     if facts.catalogue is not None and source is not None:
-        outlook = Outlook(facts.next_start_at, facts.schedule_gap, facts.failures)
-        rpo = judge_rpo(facts.catalogue, terms.rpo_objective, now=facts.now, outlook=outlook, changes=facts.changes)
-        rto = judge_rto(facts.catalogue, terms.rto_objective)
-        estimate = _estimate(source, rto, platform=terms.platform) if terms.server is None else None
+        forecast = Outlook(facts.next_start_at, facts.schedule_gap, facts.failures)
+        rpo = judge_rpo(facts.catalogue, settings.rpo_objective, now=facts.now, outlook=forecast, changes=facts.changes)
+        rto = judge_rto(facts.catalogue, settings.rto_objective)
+        estimate = _estimate(source, rto, platform=settings.platform) if settings.server is None else None
     reasons = reasons_for(facts, rpo, rto)
     return Readiness(
         cluster=facts.cluster,
@@ -663,10 +693,10 @@ def _estimate(source: Snapshot, rto: RtoStatus, *, platform: str) -> Estimate | 
     rates = Rates.observed((), platform=platform)
     members = max(1, sum(not member.is_learner for member in source.manifest.topology))
     size_bytes = source.summary.database_bytes
-    placing = (members + 1) // 2 * size_bytes / rates.place_bytes_per_second  # two at a time
+    install_seconds = (members + 1) // 2 * size_bytes / rates.place_bytes_per_second  # two nodes at a time
     return Estimate(
         restore_seconds=rto.expected.total_seconds(),
-        nodes_seconds=rates.fence_seconds + rates.stop_seconds + placing,
+        nodes_seconds=rates.fence_seconds + rates.stop_seconds + install_seconds,
         basis=rto.basis,
         drilled_at=rto.drilled_at,
         drilled_snapshot_id=rto.snapshot_id,

@@ -1,1 +1,1 @@
-"""Upkeep of a cluster that runs: what is known of its defragmentations, and when the next one may be made."""
+"""Maintenance of a running cluster: defragmentation planning and advice on the NOSPACE alarm."""

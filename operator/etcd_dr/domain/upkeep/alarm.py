@@ -24,26 +24,28 @@ class SpaceAlarm:
     next_step: str
 
 
-def find_space_alarm(seen: ClusterRound, *, due_ids: Container[int]) -> SpaceAlarm | None:
+def find_space_alarm(cluster: ClusterRound, *, due_ids: Container[int]) -> SpaceAlarm | None:
     """Return the alarm if it is active. The advice assumes that the members in `due_ids` are defragmented first."""
-    members = sorted(seen.view.label(alarm.member_id) for alarm in raised_alarms(seen.view) if alarm.kind == "NOSPACE")
+    members = sorted(
+        cluster.view.label(alarm.member_id) for alarm in raised_alarms(cluster.view) if alarm.kind == "NOSPACE"
+    )
     if not members:
         return None
     summary = "the NOSPACE alarm is active, and etcd rejects writes until it is disarmed"
-    return SpaceAlarm("NOSPACE", tuple(members), summary, _next_step(seen, due_ids))
+    return SpaceAlarm("NOSPACE", tuple(members), summary, _next_step(cluster, due_ids))
 
 
-def _next_step(seen: ClusterRound, due_ids: Container[int]) -> str:
-    if any(alarm.kind != "NOSPACE" for alarm in raised_alarms(seen.view)):
+def _next_step(cluster: ClusterRound, due_ids: Container[int]) -> str:
+    if any(alarm.kind != "NOSPACE" for alarm in raised_alarms(cluster.view)):
         return hint(
             "Do not disarm the NOSPACE alarm yet. Another alarm is active, and disarming clears all alarms. Check "
             "the cluster:",
             ShellCommand("etcd-dr health"),
         )
-    statuses = seen.view.statuses
+    statuses = cluster.view.statuses
     endpoint = next((endpoint for endpoint, status in statuses if not status.is_learner), statuses[0][0]).endpoint
-    disarm = ShellCommand(seen.commands.etcdctl(endpoint, "alarm", "disarm"))
-    if full_members := ", ".join(_full_members(seen, due_ids)):
+    disarm = ShellCommand(cluster.commands.etcdctl(endpoint, "alarm", "disarm"))
+    if full_members := ", ".join(_full_members(cluster, due_ids)):
         return hint(
             f"The database on {full_members} is still at its quota, so etcd would raise the alarm again. To free "
             f"space, compact the history or delete keys (see `{_RUNBOOK}`). Then defragment again and disarm the "
@@ -55,14 +57,14 @@ def _next_step(seen: ClusterRound, due_ids: Container[int]) -> str:
     return hint("Disarm the alarm:", disarm, f"If the alarm returns, free more space. See `{_RUNBOOK}`.")
 
 
-def _full_members(seen: ClusterRound, due_ids: Container[int]) -> list[str]:
+def _full_members(cluster: ClusterRound, due_ids: Container[int]) -> list[str]:
     """Return the members that are known to remain at their quota after the planned defragmentations."""
     members = []
-    for endpoint, status in seen.view.statuses:
-        quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
+    for endpoint, status in cluster.view.statuses:
+        quota = quota_bytes(endpoint) or cluster.thresholds.assumed_quota_bytes
         size_bytes = status.db_size_bytes
         if status.member_id in due_ids and status.db_in_use_bytes is not None:
             size_bytes = status.db_in_use_bytes
         if quota and size_bytes >= NEARLY_FULL * quota:
-            members.append(seen.view.label_of(endpoint))
+            members.append(cluster.view.label_of(endpoint))
     return sorted(members)
