@@ -1,5 +1,5 @@
-"""Each package here binds one port to one technology, and none knows another.
+"""Implementations of the interfaces in `etcd_dr.ports`, one per technology.
 
-Adapters translate every error of their library into ours, inside iteration too, and chain the cause. They hold no
-rules: what to do about an answer is decided in workflows and domain.
+Adapters translate all library exceptions into etcd-dr errors and chain the cause, including exceptions raised during
+iteration. They contain no policy. Decisions belong in `workflows` and `domain`.
 """

@@ -1,9 +1,6 @@
-"""Companion files: from this machine, and from the nodes of a control plane.
+"""Collection of companion files (control-plane files saved with a snapshot) from this machine and from nodes.
 
-- What cannot be read is reported as missing, with the reason; everything else is taken all the same.
-- Here links are followed where they are named or point to a file, as the kubelet's certificates do; a link to a
-  directory inside a directory is not entered, so that nothing goes round in circles. Other kinds of file are missing.
-- Nodes are asked side by side, file by file; each has an equal share of the limits.
+An unreadable file is reported as missing, with the reason, and the remaining files are still collected.
 """
 
 from __future__ import annotations
@@ -14,17 +11,14 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.domain.text import count
 from etcd_dr.errors import ConfigError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
+from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.machine import GatheredFiles
-
-if TYPE_CHECKING:  # most snapshots are taken without a look at the nodes
-    from etcd_dr.ports.control_plane import ControlPlane, Node
 
 _MAGIC = frozenset("*?[")
 _SECONDS_A_FILE = 30.0
@@ -32,7 +26,11 @@ _PARALLEL_NODES = 8
 
 
 class LocalFiles:
-    """Implements ports.machine.CompanionSource. `patterns` are absolute paths, with `*`, `?`, `[…]` and `**`."""
+    """A `CompanionSource` that reads local files. `patterns` are absolute paths with optional glob wildcards.
+
+    A symlink is followed if it matches a pattern or points to a file, as the kubelet's certificates do. To avoid
+    cycles, directory symlinks inside a directory are skipped. Special files are reported as missing.
+    """
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self._patterns = tuple(patterns)
@@ -40,14 +38,14 @@ class LocalFiles:
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         files: dict[str, CompanionFile] = {}
         missing: dict[str, str] = {}
-        left = limits.total_bytes
+        remaining_bytes = limits.total_bytes
         for path in self._paths(missing):
             raise_if_cancelled(cancellation)
             if path in files or path in missing:
                 continue
             try:
                 name = companion_name(LOCAL, path)
-                mode, body = _read(path, limit_bytes=left)
+                mode, body = _read(path, limit_bytes=remaining_bytes)
             except (OSError, ValueError) as error:
                 missing[path] = _reason(error)
                 continue
@@ -55,7 +53,7 @@ class LocalFiles:
                 missing[path] = f"too many companion files (limit: {limits.files})"
                 break
             files[path] = CompanionFile(name, mode, body)
-            left -= len(body)
+            remaining_bytes -= len(body)
         return GatheredFiles(
             tuple(files.values()),
             tuple(MissingCompanion(name=f"{LOCAL}{path}", reason=reason) for path, reason in missing.items()),
@@ -63,41 +61,46 @@ class LocalFiles:
 
     def _paths(self, missing: dict[str, str]) -> Iterator[str]:
         for pattern in self._patterns:
-            found = sorted(map(str, Path("/").glob(pattern.lstrip("/")))) if _MAGIC & set(pattern) else [pattern]
-            if not found:
+            matches = sorted(map(str, Path("/").glob(pattern.lstrip("/")))) if _MAGIC & set(pattern) else [pattern]
+            if not matches:
                 missing[pattern] = "no files match the pattern"
-            for path in found:
+            for path in matches:
                 yield from _files_of(path, missing) if Path(path).is_dir() else [path]
 
 
 def _files_of(directory: str, missing: dict[str, str]) -> Iterator[str]:
-    def unreadable(error: OSError) -> None:
+    def record_error(error: OSError) -> None:
         missing[str(error.filename)] = _reason(error)
 
-    for folder, subfolders, names in os.walk(directory, onerror=unreadable):
+    for folder, subfolders, names in os.walk(directory, onerror=record_error):
         subfolders.sort()
         for name in sorted(names):
             yield str(Path(folder) / name)
 
 
 def _read(path: str, *, limit_bytes: int) -> tuple[int, bytes]:
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # a pipe must not hold us up
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # a FIFO must not block
     with os.fdopen(descriptor, "rb") as file:
-        facts = os.fstat(descriptor)
-        if not stat.S_ISREG(facts.st_mode):
+        file_stat = os.fstat(descriptor)
+        if not stat.S_ISREG(file_stat.st_mode):
             raise ValueError("not a regular file")
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:
         raise ValueError(f"companions.max_total_bytes exceeded ({count(limit_bytes, 'byte')} remaining)")
-    return permission_bits(facts.st_mode), body
+    return permission_bits(file_stat.st_mode), body
 
 
 def _reason(error: OSError | ValueError) -> str:
-    return (error.strerror or str(error)) if isinstance(error, OSError) else str(error)
+    if isinstance(error, OSError) and error.strerror:
+        return error.strerror
+    return str(error)
 
 
 class NodeFiles:
-    """Implements ports.machine.CompanionSource. Of `optional` files only those that exist count."""
+    """A `CompanionSource` that reads files from the control-plane nodes in parallel.
+
+    Each node gets an equal share of the limits. An `optional` file that does not exist is not reported as missing.
+    """
 
     def __init__(
         self, open_plane: Callable[[], ControlPlane], *, paths: Sequence[str], optional: Sequence[str] = ()
@@ -109,33 +112,33 @@ class NodeFiles:
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         with closing(self._open_plane()) as plane:
             nodes = list(plane.nodes)
-            share = CompanionLimits(limits.total_bytes // max(1, len(nodes)), limits.files // max(1, len(nodes)))
+            node_limits = CompanionLimits(limits.total_bytes // max(1, len(nodes)), limits.files // max(1, len(nodes)))
             with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="companions") as pool:
-                gathered = list(pool.map(lambda node: self._of_node(node, share, cancellation), nodes))
+                gathered = list(pool.map(lambda node: self._of_node(node, node_limits, cancellation), nodes))
         return GatheredFiles(
-            tuple(file for each in gathered for file in each.files),
-            tuple(file for each in gathered for file in each.missing),
+            tuple(file for result in gathered for file in result.files),
+            tuple(file for result in gathered for file in result.missing),
         )
 
     def _of_node(self, node: Node, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         files: list[CompanionFile] = []
         missing: list[tuple[str, str]] = []
-        left = limits.total_bytes
+        remaining_bytes = limits.total_bytes
         for path in self._paths[: limits.files]:
             raise_if_cancelled(cancellation)
             try:
-                body = node.read_file(path, limit_bytes=left, deadline=_SECONDS_A_FILE)
+                body = node.read_file(path, limit_bytes=remaining_bytes, deadline=_SECONDS_A_FILE)
             except NodeUnreachable as error:
-                missing += [(each, error.message) for each in self._needed or (path,)]
+                missing += [(required_path, error.message) for required_path in self._needed or (path,)]
                 break
             except (NodeError, ConfigError) as error:
                 missing.append((path, error.message))
                 continue
             if body is not None:
-                # The mode that kubeadm gives such a file: a node does not report the one that it has.
+                # Nodes do not report file modes, so use the modes that kubeadm sets.
                 mode = 0o644 if path.endswith((".crt", ".pub")) else 0o600
                 files.append(CompanionFile(companion_name(node.name, path), mode, body))
-                left -= len(body)
+                remaining_bytes -= len(body)
             elif path in self._needed:
                 missing.append((path, "the file does not exist"))
         return GatheredFiles(

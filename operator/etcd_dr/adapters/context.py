@@ -1,18 +1,8 @@
-"""What every run shares with its machine: clock, randomness, cancellation, the log, and memory that is given back.
-
-- A request to stop may come from a signal handler, which interrupts the main thread anywhere, also while it holds the
-  very lock that a callback wants. So `cancel` never waits: each callback runs in a thread of its own, and one that
-  fails or hangs (a process that even SIGKILL does not end at once) delays no other.
-- The log is JSON for machines or text for people (docs/development/internals.md has the vocabulary): one line an event, UTC
-  timestamps to the millisecond. A stream that cannot be written to any more loses lines; it never stops the work.
-- glibc returns a freed block of many MiB to the system only as long as it came from mmap, and after the first such
-  block it raises the size from which it uses mmap up to 32 MiB (mallopt(3), M_MMAP_THRESHOLD). From then on upload
-  parts and 1 MiB blocks of several threads fill arenas that never shrink: measured at 1.3 GB, 220 MB of private memory
-  instead of 110. Fixing the threshold turns that adjustment off.
-"""
+"""Process-wide runtime services: clocks, random tokens, cancellation, logging and allocator settings."""
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import sys
@@ -27,16 +17,19 @@ from etcd_dr.domain.text import MOST_SKEW
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Level
 
-_STEP_SECONDS = 1.0  # slower corrections are followed as they come
+_STEP_SECONDS = 1.0  # smaller clock adjustments take effect immediately
 _LASTING_SECONDS = 60.0
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # malloc.h
+# mallopt parameters from malloc.h.
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
+_M_ARENA_MAX = -8
 _MIB = 1 << 20
 LogFormat = Literal["json", "text"]
 _RANKS: dict[Level, int] = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 
 
 class SystemClock:
-    """Implements ports.context.Clock."""
+    """A `Clock` that reads the system time."""
 
     def now(self) -> datetime:
         return datetime.now(UTC)
@@ -46,15 +39,15 @@ class SystemClock:
 
 
 def steady_seconds() -> float:
-    """Return seconds that never go back and also pass while the machine sleeps, where the system counts them."""
+    """Return a monotonic time in seconds that includes system suspend, if the platform supports it."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
 
 
 class ServiceClock(SystemClock):
-    """The clock of a process that runs for months: where the wall clock is wrong for seconds, that does not show.
+    """A thread-safe clock for long-running processes that ignores brief jumps of the system time.
 
-    It follows a step of up to MOST_SKEW once that has lasted for a minute, and a larger one at once: rules tell those
-    (domain/text.py). Until then it goes on by the steady clock. Safe from any thread.
+    A jump of up to `MOST_SKEW` takes effect only after it has persisted for a minute. Until then, the time advances
+    with the monotonic clock. A larger jump takes effect immediately, so that the clock skew checks can detect it.
     """
 
     def __init__(self, machine: Clock | None = None, *, steady: Callable[[], float] = steady_seconds) -> None:
@@ -70,7 +63,8 @@ class ServiceClock(SystemClock):
             offset = self._machine.now().timestamp() - steady
             step = abs(offset - self._offset)
             if _STEP_SECONDS <= step <= MOST_SKEW.total_seconds():
-                self._stepped_at = steady if self._stepped_at is None else self._stepped_at
+                if self._stepped_at is None:
+                    self._stepped_at = steady
                 if steady - self._stepped_at < _LASTING_SECONDS:
                     return datetime.fromtimestamp(steady + self._offset, UTC)
             self._offset = offset
@@ -79,14 +73,18 @@ class ServiceClock(SystemClock):
 
 
 class SystemTokens:
-    """Implements ports.context.TokenSource."""
+    """A `TokenSource` that generates random hexadecimal tokens."""
 
     def token(self) -> str:
         return os.urandom(6).hex()
 
 
 class CancellationSwitch:
-    """Implements ports.context.Cancellation; one for each piece of work, or one for the whole process."""
+    """A `Cancellation` that can be triggered for one operation or for the entire process.
+
+    `cancel` never blocks, because a signal handler may call it while the main thread holds a lock that a callback
+    needs. Each callback runs in its own thread, so a callback that fails or hangs does not delay the others.
+    """
 
     def __init__(self) -> None:
         self._reason = ""
@@ -103,7 +101,7 @@ class CancellationSwitch:
         return self._reason
 
     def cancel(self, reason: str) -> None:
-        """Ask all work to stop. Only the first reason counts; safe in a signal handler."""
+        """Request cancellation. Only the first reason is recorded. Safe to call from a signal handler."""
         if self._reason:
             return
         self._reason = reason or "cancelled"
@@ -112,26 +110,26 @@ class CancellationSwitch:
     @contextmanager
     def on_cancel(self, callback: Callable[[], object]) -> Iterator[None]:
         with self._mutex:
-            number = self._next_number
+            callback_id = self._next_number
             self._next_number += 1
-            self._callbacks[number] = callback
+            self._callbacks[callback_id] = callback
         if self.is_cancelled:
-            threading.Thread(target=self._call, args=(number,), name="cancel", daemon=True).start()
+            threading.Thread(target=self._call, args=(callback_id,), name="cancel", daemon=True).start()
         try:
             yield
         finally:
             with self._mutex:
-                self._callbacks.pop(number, None)
+                self._callbacks.pop(callback_id, None)
 
     def _call_all(self) -> None:
-        for number in list(self._callbacks):
+        for callback_id in list(self._callbacks):
             try:
-                threading.Thread(target=self._call, args=(number,), name="cancel", daemon=True).start()
+                threading.Thread(target=self._call, args=(callback_id,), name="cancel", daemon=True).start()
             except RuntimeError:  # no more threads can be started
-                self._call(number)
+                self._call(callback_id)
 
     def _call(self, number: int) -> None:
-        """Call one callback, once: the thread that takes it out of the table calls it."""
+        """Run a callback unless another thread has already run or unregistered it."""
         with self._mutex:
             callback = self._callbacks.pop(number, None)
         if callback is not None:
@@ -139,7 +137,7 @@ class CancellationSwitch:
 
 
 class CancellablePause:
-    """Implements ports.context.Pause."""
+    """Sleeps for a given time, and raises Cancelled as soon as the operation is canceled."""
 
     def __init__(self, cancellation: Cancellation) -> None:
         self._cancellation = cancellation
@@ -156,13 +154,18 @@ class CancellablePause:
 
 
 def steady_allocator() -> None:
-    """Bound what the allocator keeps, for the whole process; call it before threads start. No-op without glibc."""
+    """Limit the amount of freed memory that glibc retains. Call this before starting any threads.
+
+    glibc returns a large block to the system only if it was allocated with mmap. After the first such block is freed,
+    glibc raises the mmap threshold, up to 32 MiB (mallopt(3), M_MMAP_THRESHOLD). Upload buffers then accumulate in
+    arenas that never shrink, which took 220 MB of private memory instead of 110 MB for a 1.3 GB snapshot. A fixed
+    threshold disables this adjustment. The function does nothing with other C libraries.
+    """
     if not sys.platform.startswith("linux"):
         return
-    import ctypes  # noqa: PLC0415 - only the operator and savers of snapshots ask for it
 
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is None:  # musl has no such function, and keeps less
+    if mallopt is None:  # musl has no mallopt and retains less memory
         return
     mallopt(_M_ARENA_MAX, 2)
     mallopt(_M_MMAP_THRESHOLD, 2 * _MIB)
@@ -170,9 +173,14 @@ def steady_allocator() -> None:
 
 
 class EventLog:
-    """Implements ports.context.EventSink."""
+    """An `EventSink` that writes one line of JSON or text per event, with a UTC timestamp in milliseconds.
 
-    def __init__(self, stream: TextIO, *, level: Level, format: LogFormat, clock: Clock) -> None:  # noqa: A002 - its name in the configuration
+    Write errors are ignored, so a broken log stream never interrupts an operation. See docs/development/internals.md
+    for the event names.
+    """
+
+    # matches the configuration key
+    def __init__(self, stream: TextIO, *, level: Level, format: LogFormat, clock: Clock) -> None:  # noqa: A002
         self._stream = stream
         self._rank = _RANKS[level]
         self._format = format
@@ -180,11 +188,11 @@ class EventLog:
         self._lock = threading.Lock()
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
-        """Write one event, unless it is below the level."""
+        """Write an event if its level is at least the configured log level."""
         if _RANKS[level] < self._rank:
             return
-        moment = self._clock.now().astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        line = {"timestamp": moment, "level": level, "event": event, **fields}
+        timestamp = self._clock.now().astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        line = {"timestamp": timestamp, "level": level, "event": event, **fields}
         text = _as_text(line) if self._format == "text" else json.dumps(line, ensure_ascii=False, default=repr)
         with self._lock, suppress(OSError, ValueError):
             self._stream.write(f"{text}\n")
@@ -192,13 +200,13 @@ class EventLog:
 
 
 class NoEvents:
-    """Implements ports.context.EventSink by dropping everything."""
+    """An `EventSink` that discards all events."""
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None: ...
 
 
 class EventsBesideAnswer:
-    """Implements ports.context.EventSink by dropping what a command's answer says anyway, and passing the rest on."""
+    """An `EventSink` wrapper that drops events whose information is already in the command's output."""
 
     def __init__(self, events: EventSink, *, said_in_answer: frozenset[str]) -> None:
         self._events = events
@@ -215,7 +223,7 @@ def _as_text(line: dict[str, Any]) -> str:
 
 
 def _word(value: object) -> str:
-    """Return a value in one word: quoted where it holds spaces, with control characters shown as escapes."""
+    """Format a log value, escaping control characters and adding quotes if it is empty or contains spaces."""
     text = "" if value is None else str(value)
     safe = "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
     return f'"{safe}"' if " " in safe or not safe else safe

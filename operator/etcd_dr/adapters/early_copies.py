@@ -1,10 +1,10 @@
-"""Copies of a database that are on the disk before the database itself is restored.
+"""Copying of a snapshot while it is being downloaded, to speed up the restore of several members.
 
-A restore changes a few pages of a snapshot. So members that each need a file of their own get a copy of the snapshot
-while it arrives and the disk has little to do, and later only what differs is written.
+A restore changes only a few pages of a snapshot. Each member that needs its own database file therefore gets an early
+copy during the download, while the disk is mostly idle. After the restore, only the changed blocks are written.
 
-- An early copy only saves time. It may be short, outdated or missing: every byte of it is compared before it is used.
-- One whose write or flush failed is removed, because the next flush would report success (fsync(2), EIO).
+- An early copy may be incomplete, outdated or missing, so every byte is compared before the copy is used.
+- A copy is deleted if a write or flush fails, because a later flush would wrongly report success (fsync(2), EIO).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _LOOK_EVERY_SECONDS = 0.1
 
 @dataclass(frozen=True, slots=True)
 class _FollowedFiles:
-    """Implements ports.machine.FileSink, and tells `follow` where each file is written."""
+    """A `FileSink` wrapper that calls `follow` with the temporary path of each new file."""
 
     files: FileSink
     follow: Callable[[Path], None]
@@ -41,30 +41,30 @@ class _FollowedFiles:
 
 @contextmanager
 def copied_early(files: FileSink, copies: Sequence[Path]) -> Iterator[FileSink]:
-    """Lend the sink for one file, which is copied while it grows, until the context is left."""
-    is_over = Event()
+    """Yield a sink for one file. Background threads copy the growing file to `copies` until the context exits."""
+    stop = Event()
     with ThreadPoolExecutor(max(1, len(copies)), thread_name_prefix="copy") as pool:
 
         def follow(file: Path) -> None:
             for copy in copies:
                 with suppress(OSError):
-                    pool.submit(_follow, os.open(file, os.O_RDONLY | os.O_CLOEXEC), copy, is_over)
+                    pool.submit(_follow, os.open(file, os.O_RDONLY | os.O_CLOEXEC), copy, stop)
 
         try:
             yield _FollowedFiles(files, follow)
         finally:
-            is_over.set()
+            stop.set()
 
 
-def _follow(source: int, copy: Path, is_over: Event) -> None:
-    """Copy and flush what a file has and gets, one more piece after `is_over`; close it."""
+def _follow(source: int, copy: Path, stop: Event) -> None:
+    """Copy and flush a growing file, then close `source`. One last chunk is copied after `stop` is set."""
     try:
         with os.fdopen(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as target:
             is_last = False
-            count_bytes = 0
+            copied_bytes = 0
             while not is_last:
-                is_last = is_over.wait(0 if count_bytes == _FLUSHED_AT_ONCE else _LOOK_EVERY_SECONDS)
-                if count_bytes := copy_file_range(source, target.fileno(), _FLUSHED_AT_ONCE):
+                is_last = stop.wait(0 if copied_bytes == _FLUSHED_AT_ONCE else _LOOK_EVERY_SECONDS)
+                if copied_bytes := copy_file_range(source, target.fileno(), _FLUSHED_AT_ONCE):
                     os.fdatasync(target.fileno())
     except OSError:
         copy.unlink(missing_ok=True)
@@ -73,14 +73,17 @@ def _follow(source: int, copy: Path, is_over: Event) -> None:
 
 
 def finish_copy(file: Path, copy: Path, *, check: Callable[[], object]) -> None:
-    """Give an early copy the bytes of a file, durably. `check` is called between pieces, and may raise."""
+    """Make `copy` identical to `file` by rewriting the blocks that differ, and flush it to disk.
+
+    `check` is called after each block and may raise to cancel the operation.
+    """
     with file.open("rb") as source, copy.open("r+b", buffering=0) as target:
-        at = 0
+        offset = 0
         while block := source.read(_COMPARED_AT_ONCE):
-            if os.pread(target.fileno(), len(block), at) != block:
-                target.seek(at)
+            if os.pread(target.fileno(), len(block), offset) != block:
+                target.seek(offset)
                 write_all(target.fileno(), block)
-            at += len(block)
+            offset += len(block)
             check()
-        target.truncate(at)
+        target.truncate(offset)
         os.fsync(target.fileno())

@@ -1,11 +1,13 @@
-"""`python -m etcd_dr.adapters.fetcher ORDER DIRECTORY`: what a Job runs to fetch one snapshot onto a claim.
+"""The program that a Kubernetes Job runs to download a snapshot onto a PVC.
 
-- It downloads, decrypts and unpacks, and judges nothing: the recovery compares the digest of what it makes of the file.
-- ORDER is a file with a presigned URL and the key of this one snapshot. Neither is ever printed.
-- The recovery has made DIRECTORY. When it takes it away, as an abort does, this program ends and frees the space.
-- A failure leaves nothing there, and one line on standard error, which the journal gets.
-- The recovery and the image may be of two releases. `FORMAT` changes with anything that the other side relies on.
-- Platforms load this module for its names, so what only a Job needs is imported there.
+Usage: `python -m etcd_dr.adapters.fetcher ORDER DIRECTORY`
+
+- The program downloads, decrypts and decompresses the snapshot. The recovery that started the Job verifies the digest.
+- ORDER is a JSON file with a presigned URL and the snapshot's file key. These secrets are never printed.
+- The recovery creates DIRECTORY. If the recovery deletes it, as an abort does, the program exits and frees the space.
+- On failure, the program deletes its partial file and writes one line to stderr, which is recorded in the journal.
+- The recovery and the image may come from different releases. Do not rename this module, and increment `FORMAT` for any
+  change that affects the other side.
 """
 
 from __future__ import annotations
@@ -18,19 +20,19 @@ import signal
 import sys
 import zlib
 from collections.abc import Iterator
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from etcd_dr import __version__
+from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import EtcdDrError, StoreError, StoreUnreachable, UnsupportedFormat
 from etcd_dr.ports.object_store import Download
 
 FORMAT = 1
 FETCHED = "db"
-"""The snapshot in clear. It gets this name last."""
+"""The file name of the decoded snapshot. The file appears only after all other output is complete."""
 CHECKSUMS = "checksums"
-"""Beside it: a line with the checksum of each of its blocks."""
+"""The name of the file that lists the checksum of each snapshot block, one per line."""
 BLOCK_BYTES = 64 << 10
 _READ_BYTES = 1 << 20
 _CONNECT_SECONDS = 5.0
@@ -43,13 +45,14 @@ def checksum(block: bytes) -> bytes:
 
 
 def order_of(download: Download) -> str:
-    """Return the text of ORDER."""
+    """Return the JSON content of the order file, which tells the Job what to download."""
     stages = [{"name": stage.name, "parameters": dict(stage.parameters)} for stage in download.stages]
     return json.dumps(
         {
             "format": FORMAT,
             "release": __version__,
-            **asdict(download.presigned),
+            "url": download.presigned.url,
+            "ca_bundle": download.presigned.ca_bundle,
             "file_key": download.file_key.hex(),
             "stages": stages,
             "size_bytes": download.size_bytes,
@@ -58,9 +61,11 @@ def order_of(download: Download) -> str:
 
 
 def fetch(order: dict[str, Any], directory: Path) -> None:
-    """Write `CHECKSUMS` and `FETCHED`. Raises StoreError, SnapshotDamaged, UnsupportedFormat, OSError."""
-    from etcd_dr.adapters.codec import EnvelopeDecoder, file_key  # noqa: PLC0415 - see the module
-    from etcd_dr.domain.snapshots.manifest import StageFacts  # noqa: PLC0415 - likewise
+    """Download and decode a snapshot into `directory`, and write its block checksums next to it.
+
+    Raises StoreError, SnapshotDamaged, UnsupportedFormat or OSError.
+    """
+    from etcd_dr.adapters.codec import EnvelopeDecoder, file_key  # noqa: PLC0415 - loads cryptography
 
     if order.get("format") != FORMAT:
         raise UnsupportedFormat(
@@ -70,23 +75,23 @@ def fetch(order: dict[str, Any], directory: Path) -> None:
     chunks = _downloaded(order["url"], ca_bundle=order["ca_bundle"])
     if order["file_key"]:
         chunks = file_key.decrypted(chunks, bytes.fromhex(order["file_key"]), subject="")
-    for earlier in directory.glob("part-*"):
-        earlier.unlink(missing_ok=True)
+    for stale_part in directory.glob("part-*"):
+        stale_part.unlink(missing_ok=True)
     part = directory / f"part-{secrets.token_hex(4)}"
     try:
         with part.open("xb") as file:
-            blocks = _Blocks(file)
-            EnvelopeDecoder().decode(chunks, blocks.write, stages=stages, subject="", limit_bytes=order["size_bytes"])
+            writer = _Blocks(file)
+            EnvelopeDecoder().decode(chunks, writer.write, stages=stages, subject="", limit_bytes=order["size_bytes"])
             file.flush()
             os.fsync(file.fileno())
-        (directory / CHECKSUMS).write_bytes(blocks.checksums())
+        (directory / CHECKSUMS).write_bytes(writer.checksums())
         part.rename(directory / FETCHED)
     finally:
         part.unlink(missing_ok=True)
 
 
 class _Blocks:
-    """Writes a file, and sums its blocks on the way."""
+    """Writes a file and computes the checksum of each block."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -98,56 +103,61 @@ class _Blocks:
             raise EtcdDrError("the recovery deleted the file during the download")
         self._file.write(piece)
         data = self._rest + piece
-        whole = len(data) - len(data) % BLOCK_BYTES
-        self._checksums += [checksum(data[start : start + BLOCK_BYTES]) for start in range(0, whole, BLOCK_BYTES)]
-        self._rest = data[whole:]
+        aligned_bytes = len(data) - len(data) % BLOCK_BYTES
+        self._checksums += [
+            checksum(data[start : start + BLOCK_BYTES]) for start in range(0, aligned_bytes, BLOCK_BYTES)
+        ]
+        self._rest = data[aligned_bytes:]
 
     def checksums(self) -> bytes:
         return b"\n".join([*self._checksums, checksum(self._rest) if self._rest else b""])
 
 
 def _downloaded(url: str, *, ca_bundle: str) -> Iterator[bytes]:
-    """Yield the object. A connection that breaks is resumed behind the last byte. Raises StoreError."""
-    import ssl  # noqa: PLC0415 - see the module
+    """Yield the content of a URL in chunks, resuming after connection failures. Raises StoreError."""
+    import ssl  # noqa: PLC0415 - ssl is slow to import, and only the Job needs it
 
-    import urllib3  # noqa: PLC0415 - likewise
+    import urllib3  # noqa: PLC0415 - urllib3 is slow to import, and only the Job needs it
 
     tls = ssl.create_default_context(cadata=ca_bundle or None)
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as botocore: Python 3.13 refuses many a home-made authority
+    # Match botocore. Python 3.13 enables strict checks by default, and many private CAs fail them.
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
     pool = urllib3.PoolManager(
         ssl_context=tls,
         timeout=urllib3.Timeout(connect=_CONNECT_SECONDS, read=_SILENCE_SECONDS),
-        retries=False,  # its own errors would quote the URL
+        retries=False,  # urllib3's retry errors would reveal the presigned URL
     )
     server = urllib3.util.parse_url(url).netloc
     position = 0
-    tries = 0
+    attempts = 0
     while True:
-        tries += 1
+        attempts += 1
         try:
-            rest = {"Range": f"bytes={position}-"} if position else {}
-            with pool.request("GET", url, headers=rest, preload_content=False, decode_content=False) as answer:
-                if answer.status != (206 if position else 200):
-                    code = re.search(r"<Code>(\w+)", answer.read(1000).decode(errors="replace"))
-                    kind = StoreUnreachable if answer.status >= 500 else StoreError
-                    raise kind(f"{server} returned HTTP {answer.status} {code[1] if code else answer.reason}")
-                for chunk in answer.stream(_READ_BYTES, decode_content=False):
-                    position = position + len(chunk)
-                    tries = 0
+            headers = {"Range": f"bytes={position}-"} if position else {}
+            with pool.request("GET", url, headers=headers, preload_content=False, decode_content=False) as response:
+                if response.status != (206 if position else 200):
+                    code = re.search(r"<Code>(\w+)", response.read(1000).decode(errors="replace"))
+                    error_class = StoreUnreachable if response.status >= 500 else StoreError
+                    raise error_class(
+                        f"{server} returned HTTP {response.status} {code[1] if code else response.reason}"
+                    )
+                for chunk in response.stream(_READ_BYTES, decode_content=False):
+                    position += len(chunk)
+                    attempts = 0
                     yield chunk
         except (urllib3.exceptions.HTTPError, StoreUnreachable) as error:
-            if tries >= _TRIES_WITHOUT_PROGRESS:
-                why = error.__cause__ or error
-                raise StoreUnreachable(f"the pod cannot download from the store at {server}: {why}") from error
+            if attempts >= _TRIES_WITHOUT_PROGRESS:
+                cause = error.__cause__ or error
+                raise StoreUnreachable(f"the pod cannot download from the store at {server}: {cause}") from error
         else:
             return
 
 
-def main(order: str, directory: str) -> int:
+def main(order_path: str, directory: str) -> int:
     os.umask(0o077)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("the download was stopped before the snapshot was complete"))
     try:
-        fetch(json.loads(Path(order).read_text()), Path(directory))
+        fetch(json.loads(Path(order_path).read_text()), Path(directory))
     except (EtcdDrError, OSError) as error:
         sys.stderr.write(f"{error}\n")
         return 1

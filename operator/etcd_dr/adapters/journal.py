@@ -1,14 +1,14 @@
-"""What a recovery stores on this machine: its journal, and the directory that it works in.
+"""Local storage for recoveries: the journal and the work directory.
 
     <root>/<recovery id>/plan.json
                         /journal/000001.json ...
                         /report.md, report.json
-                        /work/                      DirectoryWorkPlace
+                        /work/
 
-- An entry is flushed, linked under its number and the directory flushed before `append` returns: it survives a power
-  cut, and a second run that takes the same number is refused by the file system.
-- One process at a time works on a recovery: its directory is locked (flock), and the lock goes with the process.
-- Files are 0600 and directories 0700: plans name hosts and paths, and databases lie here in clear.
+- `append` flushes an entry, links it to its numbered name and flushes the directory. The entry therefore survives a
+  power failure, and the file system prevents two processes from using the same number.
+- The work directory is locked with flock, so only one process can run a recovery. The lock is released on exit.
+- Files have mode 0600 and directories 0700, because plans contain host names and paths, and databases are unencrypted.
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ from etcd_dr.errors import Busy, FileUnreadable, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import FileSink
 
-_BLOCK_BYTES = 256 << 10  # two of them stay in the cache of a processor
-Found = TypeVar("Found")
+_BLOCK_BYTES = 256 << 10  # two blocks fit in the CPU cache
+T = TypeVar("T")
 
 
-def _translated(place: Path) -> AbstractContextManager[None]:
+def _translated(path: Path) -> AbstractContextManager[None]:
     return local_files.translated(
-        place, next_step="Free disk space, or specify a state directory with more space (--state-dir DIRECTORY)."
+        path, next_step="Free disk space, or specify a state directory with more space (--state-dir DIRECTORY)."
     )
 
 
 class DirectoryJournal:
-    """Implements ports.machine.JournalStore below `root`, which is made with the first plan."""
+    """A `JournalStore` in a local directory. `root` is created when the first plan is stored."""
 
     lag = 0
 
@@ -79,14 +79,14 @@ class DirectoryJournal:
         journal = _folder(self._root, recovery_id) / "journal"
         with _translated(journal):
             names = [path.name for path in journal.iterdir()] if journal.is_dir() else []
-        found = []
+        entries = []
         for name in names:
             if entry_number(name) is None:
-                continue  # the part of an entry whose writer was killed, or a file that is not ours
+                continue  # a partial entry from a killed process, or an unrelated file
             body = _read(journal / name)
             if body is not None:
-                found.append(parse(JournalEntry, body, subject=str(journal / name)))
-        return checked_entries(found, recovery_id=recovery_id, subject=str(journal))
+                entries.append(parse(JournalEntry, body, subject=str(journal / name)))
+        return checked_entries(entries, recovery_id=recovery_id, subject=str(journal))
 
     def recovery_ids(self) -> Sequence[str]:
         with _translated(self._root):
@@ -124,11 +124,11 @@ def _folder(root: Path, recovery_id: str) -> Path:
     return root / recovery_id
 
 
-def _unless_missing(path: Path, look: Callable[[Path], Found]) -> Found | None:
-    """Return what is seen of a file, None where there is none."""
+def _unless_missing(path: Path, read: Callable[[Path], T]) -> T | None:
+    """Return `read(path)`, or None if the file does not exist."""
     with _translated(path):
         try:
-            return look(path)
+            return read(path)
         except FileNotFoundError:
             return None
 
@@ -143,7 +143,7 @@ def _digest(path: Path) -> Digest:
 
 
 class DirectoryWorkPlace:
-    """Implements ports.machine.WorkPlace."""
+    """The local directory in which one recovery keeps its working files."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -171,8 +171,8 @@ class DirectoryWorkPlace:
             try:
                 if path.samefile(other):
                     return True
-                with path.open("rb") as one, other.open("rb") as two:
-                    while (block := one.read(_BLOCK_BYTES)) == two.read(_BLOCK_BYTES):
+                with path.open("rb") as file, other.open("rb") as other_file:
+                    while (block := file.read(_BLOCK_BYTES)) == other_file.read(_BLOCK_BYTES):
                         if not block:
                             return True
             except FileNotFoundError:
@@ -206,12 +206,12 @@ class DirectoryWorkPlace:
             return tuple(sorted(entry.name for entry in path.iterdir())) if path.is_dir() else ()
 
     def discard(self, path: Path) -> None:
-        inside = self.path(str(path.relative_to(self.directory)))
-        with _translated(inside):
-            if inside.is_dir() and not inside.is_symlink():
-                shutil.rmtree(inside)
+        checked_path = self.path(str(path.relative_to(self.directory)))
+        with _translated(checked_path):
+            if checked_path.is_dir() and not checked_path.is_symlink():
+                shutil.rmtree(checked_path)
             else:
-                inside.unlink(missing_ok=True)
+                checked_path.unlink(missing_ok=True)
 
 
 def free_bytes_for(directory: Path) -> int:
@@ -228,7 +228,7 @@ def free_bytes_for(directory: Path) -> int:
 
 
 class DirectoryWorkPlaces:
-    """Implements ports.machine.WorkPlaces below `root`: `<root>/<recovery id>/work/`."""
+    """Creates and locks the work directories of recoveries, at `<root>/<recovery id>/work/`."""
 
     def __init__(self, root: Path) -> None:
         self._root = root

@@ -1,6 +1,6 @@
-"""An event loop in a thread of its own, for libraries that are asynchronous under callers that block.
+"""An asyncio event loop in a background thread, which lets blocking code use asynchronous libraries.
 
-Stopping it cancels what is under way, ends the thread, and leaves nobody waiting.
+Stopping the loop cancels all tasks and wakes every caller that is waiting for a result.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class LoopClosed(Exception):
 
 
 class LoopThread:
-    """Runs coroutines for other threads. Started by the first of them."""
+    """Runs coroutines on behalf of other threads. The background thread starts on first use."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -36,16 +36,16 @@ class LoopThread:
         return self._is_stopped
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine and return its future; cancelling that cancels it. Raises LoopClosed after `stop`."""
+        """Schedule a coroutine and return a future that can cancel it. Raises LoopClosed after `stop`."""
         try:
-            with self._lock:  # what is handed over behind a stop would be waited for without end
+            with self._lock:  # a coroutine scheduled after `stop` would never complete
                 return asyncio.run_coroutine_threadsafe(coroutine, self._running())
         except LoopClosed:
             coroutine.close()
             raise
 
     def run(self, coroutine: Coroutine[Any, Any, T], *, seconds: float) -> T:
-        """Return the result of a coroutine. Raises TimeoutError, LoopClosed, and what the coroutine raises."""
+        """Run a coroutine and return its result. Raises TimeoutError after `seconds`, or LoopClosed if stopped."""
         try:
             return self.submit(_within(coroutine, seconds)).result()
         except LoopClosed:
@@ -55,13 +55,13 @@ class LoopThread:
             raise LoopClosed from error
 
     def call_soon(self, callback: Any, *arguments: Any) -> None:
-        """Call something in the loop's thread; nothing happens after `stop`."""
+        """Schedule a callback in the loop's thread. Does nothing if the loop is not running."""
         with self._lock:
             if self._loop is not None and not self._is_stopped:
                 self._loop.call_soon_threadsafe(callback, *arguments)
 
     def stop(self) -> None:
-        """Cancel everything and end the thread. Safe to call twice, and from any thread but the loop's own."""
+        """Cancel all tasks and stop the thread. This is idempotent, but must not be called from the loop's thread."""
         with self._lock:
             was_stopped = self._is_stopped
             self._is_stopped = True
@@ -72,7 +72,7 @@ class LoopThread:
             self._thread.join(_JOIN_SECONDS)
 
     def _running(self) -> asyncio.AbstractEventLoop:
-        """Return the loop, begun if need be; the lock is held."""
+        """Return the event loop, starting it if necessary. The caller must hold the lock."""
         if self._is_stopped:
             raise LoopClosed
         if self._loop is None:
@@ -83,7 +83,7 @@ class LoopThread:
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         asyncio.set_event_loop(loop)
-        # What breaks in a transport is reported by the call that used it, and not on stderr as well.
+        # Transport errors are raised by the affected call, so do not also log them to stderr.
         loop.set_exception_handler(lambda _loop, _context: None)
         loop.run_forever()
         loop.run_until_complete(_wind_up())
@@ -91,15 +91,15 @@ class LoopThread:
 
 
 async def _wind_up() -> None:
-    """Cancel what is under way, and let all callers know that wait for it, or for what ended just before."""
-    for _ in range(_ROUNDS):  # what listens may take another connection meanwhile, and carry it in a new task
+    """Cancel all remaining tasks and notify the threads that are waiting for them."""
+    for _ in range(_ROUNDS):  # a server may accept a connection and start a new task in the meantime
         tasks = asyncio.all_tasks() - {asyncio.current_task()}
         if not tasks:
             break
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks, timeout=1.0)
-    await asyncio.sleep(0)  # a loop that is closed drops its callbacks, and among them the news that a call has ended
+    await asyncio.sleep(0)  # run pending completion callbacks, which closing the loop would discard
 
 
 async def _within(coroutine: Coroutine[Any, Any, T], seconds: float) -> T:

@@ -1,18 +1,11 @@
-"""The pages of the documentation, as they came with the program, for when nothing else answers; and
-which section answers a question.
+"""The offline manual, which is bundled in the wheel or read from `docs/` in a source checkout.
 
-- A wheel carries them beside the packages; a checkout has them in `docs/`.
-- A page is named as its file is, without `docs/` and `.md`; the index of a folder has the folder's name. A section is
-  `page/heading`, with the heading as links have it: a heading with what stands below it, up to the next one.
-- `aliases.toml` has the former names of pages and sections, and additional search keywords for pages.
-- A link to a page is shown as a path from `docs/`, which the command accepts. A link to any other file is shown as a URL.
-- Anything else than a name is a question. A word counts where it stands: most in a heading or among the words that
-  people use for a page (`also`), then in the page's name and title, least in running text. One that few sections have
-  counts more than one that most have.
-- Words are compared without their endings (`restoring`, `restore`), and a word that no page has is
-  taken for the one that looks most like it.
-- A code, an option or a name (`db.near_quota`, `--keep-last`, `EtcdDRQuorumLost`) is looked for as it is written: first
-  in the rows of tables, which explain such things, then in running text.
+- A page's name is its path without `docs/` and `.md`. A folder's index page has the name of the folder. A section's
+  name is `page/anchor`.
+- `aliases.toml` lists the former names of pages and sections, and additional search keywords.
+- Links to pages are rewritten as paths relative to `docs/`, which `etcd-dr docs` accepts. Other links become URLs.
+- Identifiers in a query (`db.near_quota`, `--keep-last`, `EtcdDRQuorumLost`) are matched literally, first in table rows
+  and then in body text. Other queries use full-text search.
 """
 
 from __future__ import annotations
@@ -34,26 +27,26 @@ from etcd_dr.hints import ShellCommand, hint
 
 _LIST_PAGES = hint("To list all pages, run:", ShellCommand("etcd-dr docs"))
 _HEADING = re.compile(r"^(?P<marks>#{1,4}) (?P<title>.+)$")
-_WORD = re.compile(r"[a-z0-9]*[a-z][a-z0-9]*")
+WORD_PATTERN = re.compile(r"[a-z0-9]*[a-z][a-z0-9]*")
 _SIGN = re.compile(r"--?[a-z][\w-]*|\w*[a-z]\w*(?:[._/]\w+)+|\w*_\w+|(?:[A-Z]+[a-z]+){2,}[A-Z]*[a-z]*")
 _ENDING = re.compile(r"(?<=\w{4})(?:ations?|ments?|ings?|ions?|ies|ers?|ed|es|s|e|y)$|(?<=\w{3})s$")
 _NOT_ASKED = frozenset(
-    _WORD.findall("""
+    WORD_PATTERN.findall("""
         about after all am an and any are as at be been before but by can cannot could did do does doing etcd dr error
         for from get got had has have help how if in into is it its just like me my need next no not of on or our out
         please should so some such that the their them then there these they this to too up us use using want was we
         what when where which who why will with without would you your
     """)
 )
-"""Words that do not tell what a question is about."""
+"""Common words that the search ignores."""
 _HEADING_WEIGHT = 6.0
 _PAGE_WEIGHT = 2.5
 _LEAST_WEIGHT = 1.0
 _LEAST_SHARE = 0.45
 _CLEARLY = 1.3
-"""How much better than the next one a section must be to be shown alone."""
+"""The best result is shown alone if its score exceeds the next score by this factor."""
 _AT_ALL = 2.5
-"""How much worse than the best one a section may be to be named."""
+"""A result is omitted if the best score exceeds its score by this factor."""
 _REPOSITORY = "https://github.com/etcd-dr/etcd-dr/blob/main"
 _INDEX = "README"
 _ALERTS = "reference/alerts"
@@ -66,134 +59,149 @@ _FOLDERS = ("getting-started", "how-to", "runbooks", "concepts", "reference", "d
 _ALIASES_FILE = "aliases.toml"
 _MOST = 6
 _FEW = 3
-"""So many sections that explain a code are shown together."""
+"""The maximum number of sections whose table rows are combined into one search result."""
 _FOR_DEVELOPERS = ("architecture", "development", "decisions", "benchmarks", "stored-format")
 
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A heading and the text right below it. `name` is what it is shown by: `page`, or `page/heading`."""
+    """A Markdown heading and its text up to the next heading. `name` has the form `page` or `page/anchor`."""
 
     name: str
     title: str
     page_title: str
     text: str
     also: str = ""
-    """Other words that people use for it."""
+    """Additional search keywords from `aliases.toml`."""
     importance: float = 1.0
-    """Below 1 for what lists things, and so has most words and answers few questions."""
+    """A multiplier for the search score. It is below 1 for listings, which match many words but are rarely relevant."""
 
 
 def sections(name: str, text: str) -> Iterator[Section]:
-    """Yield the sections of a page in their order; the first one has the page's own name."""
-    found: list[tuple[str, list[str]]] = []
+    """Yield the sections of a page in order. The first section has the name of the page."""
+    parts: list[tuple[str, list[str]]] = []
     is_code = False
     for line in text.splitlines():
         is_code ^= line.lstrip().startswith("```")
         heading = None if is_code else _HEADING.match(line)
         if heading:
-            found.append((heading["title"], []))
-        elif found:
-            found[-1][1].append(line)
-    for number, (title, lines) in enumerate(found):
-        yield Section(f"{name}/{anchor(title)}" if number else name, title, found[0][0], "\n".join(lines).strip())
+            parts.append((heading["title"], []))
+        elif parts:
+            parts[-1][1].append(line)
+    for number, (title, lines) in enumerate(parts):
+        yield Section(f"{name}/{anchor(title)}" if number else name, title, parts[0][0], "\n".join(lines).strip())
 
 
 def anchor(title: str) -> str:
-    """Return what a link to a heading ends with, as GitHub makes it."""
+    """Return the URL fragment that GitHub generates for a heading."""
     return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
 
 
-def rows_about(sign: str, found: Iterable[Section]) -> Iterator[tuple[Section, str]]:
-    """Yield the table rows that explain a sign, each below the head of its table, with their sections."""
-    row = re.compile(rf"^\|[^|]*`{re.escape(sign)}(?![\w.-])[^|]*\|.*$", re.MULTILINE)
-    for section in found:
+def rows_about(identifier: str, candidates: Iterable[Section]) -> Iterator[tuple[Section, str]]:
+    """Yield (section, Markdown) for each table row that starts with the identifier, including the table header."""
+    row = re.compile(rf"^\|[^|]*`{re.escape(identifier)}(?![\w.-])[^|]*\|.*$", re.MULTILINE)
+    for section in candidates:
         for match in row.finditer(section.text):
-            head = re.findall(r"^\|.*\n\|[ |:-]+\n", section.text[: match.start()], re.MULTILINE)
-            yield section, f"{head[-1] if head else ''}{match.group()}"
+            headers = re.findall(r"^\|.*\n\|[ |:-]+\n", section.text[: match.start()], re.MULTILINE)
+            yield section, f"{headers[-1] if headers else ''}{match.group()}"
 
 
-def signs(question: str) -> list[str]:
-    """Return what a question has that is looked for as it is."""
-    return [sign.strip("`'\"") for sign in _SIGN.findall(question)]
+def signs(query: str) -> list[str]:
+    """Extract the error codes, flags and other identifiers that must be matched literally from a search query."""
+    return [identifier.strip("`'\"") for identifier in _SIGN.findall(query)]
 
 
 class Index:
-    """What the sections are about, word by word."""
+    """A full-text index of the manual's sections.
+
+    Words in headings and keywords weigh the most, followed by the page's name and title, and then the body text. Rare
+    words weigh more than common words. Words are stemmed, and an unknown word is replaced by its closest match.
+    """
 
     def __init__(self, found: Iterable[Section]) -> None:
         self.sections: Sequence[Section] = list(found)
         self._weights: dict[str, dict[int, float]] = {}
-        """Of each word in the sections that have it, by their numbers."""
+        """The weight of each word, keyed by stem and then by section index."""
         for number, section in enumerate(self.sections):
             for word, weight in _weights(section):
                 self._weights.setdefault(word, {})[number] = weight
 
     def knows(self, word: str) -> bool:
-        """Return whether any section has this word."""
+        """Return whether any section contains the word."""
         return all(stem in self._weights for stem in _words(word))
 
     def best(self, question: str) -> list[Section]:
-        """Return the section that clearly answers a question; else those that may, the best first;
-        empty: there is none."""
-        ranked = self._ranked(question)
-        best = ranked[0][0] if ranked else 0
-        near = [section for weight, section in ranked if weight * _CLEARLY > best]
-        return near if len(near) == 1 else [section for weight, section in ranked if weight * _AT_ALL > best]
+        """Return the matching sections, best first.
 
-    def _ranked(self, question: str) -> list[tuple[float, Section]]:
-        asked = [self._known(word) for word in dict.fromkeys(_words(question))]
-        rarity = {word: math.log(1 + len(self.sections) / len(self._weights[word])) for word in asked if word}
-        if len(rarity) < len(asked) * _LEAST_SHARE:
+        If one section is clearly the best match, return only that section.
+        """
+        ranked = self._ranked(question)
+        best_score = ranked[0][0] if ranked else 0
+        contenders = [section for score, section in ranked if score * _CLEARLY > best_score]
+        return (
+            contenders
+            if len(contenders) == 1
+            else [section for score, section in ranked if score * _AT_ALL > best_score]
+        )
+
+    def _ranked(self, query: str) -> list[tuple[float, Section]]:
+        stems = [self._known(word) for word in dict.fromkeys(_words(query))]
+        rarities = {stem: math.log(1 + len(self.sections) / len(self._weights[stem])) for stem in stems if stem}
+        if len(rarities) < len(stems) * _LEAST_SHARE:
             return []
-        found: dict[int, tuple[float, float]] = {}
-        for word, rare in rarity.items():
-            for number, weight in self._weights[word].items():
-                so_far, covered = found.get(number, (0.0, 0.0))
-                found[number] = so_far + rare * weight, covered + rare
-        whole = sum(rarity.values())
-        ranked = [
-            (weight * (covered / whole) ** 2 * self.sections[number].importance, self.sections[number])
-            for number, (weight, covered) in found.items()
-        ]
-        return sorted((each for each in ranked if each[0] > _LEAST_WEIGHT), key=lambda each: -each[0])
+
+        weights: dict[int, float] = {}
+        matched_rarity: dict[int, float] = {}
+        for stem, rarity in rarities.items():
+            for number, weight in self._weights[stem].items():
+                weights[number] = weights.get(number, 0.0) + rarity * weight
+                matched_rarity[number] = matched_rarity.get(number, 0.0) + rarity
+
+        total_rarity = sum(rarities.values())
+        results = []
+        for number, weight in weights.items():
+            section = self.sections[number]
+            score = weight * (matched_rarity[number] / total_rarity) ** 2 * section.importance
+            if score > _LEAST_WEIGHT:
+                results.append((score, section))
+        return sorted(results, key=lambda result: -result[0])
 
     def _known(self, word: str) -> str:
-        """Return the word, or the one that it was probably meant to be; empty where there is none."""
+        """Return the indexed word that is most similar to `word`, or an empty string if there is no close match."""
         if word in self._weights:
             return word
         return next(iter(get_close_matches(word, self._weights, n=1, cutoff=0.8)), "")
 
 
 def _weights(section: Section) -> Iterator[tuple[str, float]]:
-    """Yield each word of a section with its weight: in a short heading it says more than in a long one."""
-    text = Counter(_words(section.text))
+    """Yield each word of a section with its search weight. Words weigh more in short headings than in long headings."""
+    body_counts = Counter(_words(section.text))
     heading = set(_words(section.title))
-    places = dict.fromkeys(_words(f"{section.name} {section.page_title}"), _PAGE_WEIGHT)
-    places |= dict.fromkeys(heading, _HEADING_WEIGHT * (1 + 1 / (len(heading) or 1)) / 2)
-    places |= dict.fromkeys(_words(section.also), _HEADING_WEIGHT)
-    for word in text.keys() | places.keys():
-        yield word, places.get(word, 0) + text[word] / (text[word] + 2)
+    boosts = dict.fromkeys(_words(f"{section.name} {section.page_title}"), _PAGE_WEIGHT)
+    boosts |= dict.fromkeys(heading, _HEADING_WEIGHT * (1 + 1 / (len(heading) or 1)) / 2)
+    boosts |= dict.fromkeys(_words(section.also), _HEADING_WEIGHT)
+    for word in body_counts.keys() | boosts.keys():
+        yield word, boosts.get(word, 0) + body_counts[word] / (body_counts[word] + 2)
 
 
 def _words(text: str) -> list[str]:
-    return [stem for stem in map(_stem, _WORD.findall(text.lower())) if stem]
+    return [stem for stem in map(_stem, WORD_PATTERN.findall(text.lower())) if stem]
 
 
 @cache
 def _stem(word: str) -> str:
-    """Return the word without its ending; empty for one that does not tell what a question is about."""
+    """Strip the suffix from a word. Return an empty string for a stop word or a single letter."""
     return "" if len(word) == 1 or word in _NOT_ASKED else _ENDING.sub("", word)
 
 
 @dataclass(frozen=True, slots=True)
 class ManualPage:
-    """One page, or a section of one. `text` is Markdown, with the title as its first heading."""
+    """A page or section of the manual. `text` is Markdown that starts with the title as a heading."""
 
     name: str
     text: str
     page_title: str = ""
-    """Of the page that a section is of."""
+    """For a section, the title of the page that contains it."""
 
     @property
     def title(self) -> str:
@@ -201,7 +209,7 @@ class ManualPage:
 
 
 class Manual:
-    """The pages below a directory: what people read first, then the runbooks."""
+    """The documentation pages in a directory, with the top-level pages first."""
 
     def __init__(self, directory: Path) -> None:
         files = {_name(file.relative_to(directory)): file for file in sorted(directory.rglob("*.md"))}
@@ -220,7 +228,7 @@ class Manual:
 
     @classmethod
     def installed(cls, package: Path = Path(etcd_dr.__file__).parent) -> Manual:
-        """Return the pages that belong to this package. Raises FileUnreadable where it was packed without them."""
+        """Load the manual that ships with this package. Raises FileUnreadable if it is missing."""
         manual = cls(_pages_of(package))
         if not manual.pages:
             raise FileUnreadable(
@@ -232,7 +240,7 @@ class Manual:
 
     @staticmethod
     def moment_script() -> bytes:
-        """Return the script that builds a moment between two snapshots without etcd-dr. Raises FileUnreadable."""
+        """Return the standalone point-in-time recovery script. Raises FileUnreadable if it is missing."""
         script = _pages_of(Path(etcd_dr.__file__).parent) / "moment.py"
         try:
             return script.read_bytes()
@@ -255,76 +263,82 @@ class Manual:
                 yield heading, [self.page(path) for path in paths]
 
     def find(self, question: str) -> Sequence[ManualPage]:
-        """Return the page or section that is named or that clearly answers; else those that may, the best first.
+        """Look up a page or section by name, or else search the manual and return the results, best first.
 
-        Raises UsageError where there is none.
+        Raises UsageError if nothing matches.
         """
         forms = (question, f"{question}s", question.removesuffix("s"))
-        named = next(filter(None, map(self._named, forms)), None) or self._named(self._misspelt(question))
-        if named is not None:
-            return [named]
-        headed = [
-            each for each in self._index.sections if anchor(each.title) == anchor(question.removeprefix("etcd-dr "))
-        ]
-        found = (
-            headed[:1] or self._by_sign(question) or ([] if _NAME.fullmatch(question) else self._index.best(question))
-        )
-        if not found:
+        page = next(filter(None, map(self._named, forms)), None) or self._named(self._misspelt(question))
+        if page is not None:
+            return [page]
+
+        heading = anchor(question.removeprefix("etcd-dr "))
+        heading_matches = [section for section in self._index.sections if anchor(section.title) == heading]
+        results = heading_matches[:1] or self._by_sign(question)
+        if not results and not _NAME.fullmatch(question):
+            results = self._index.best(question)
+        if not results:
             raise UsageError("no page of the manual matches this search", subject=question, next_step=_LIST_PAGES)
-        return [self.page(each.name) if isinstance(each, Section) else each for each in found[:_MOST]]
+        return [self.page(result.name) if isinstance(result, Section) else result for result in results[:_MOST]]
 
     def unmentioned_words(self, question: str) -> list[str]:
-        """Return the words of a question that no page contains. `find` ignores them or searches for similar words."""
+        """Return the words of a query that no page contains. `find` ignores them or searches for similar words."""
         if self._named(question) is not None:
             return []
-        return [word for word in dict.fromkeys(_WORD.findall(question.lower())) if not self._index.knows(word)]
+        return [word for word in dict.fromkeys(WORD_PATTERN.findall(question.lower())) if not self._index.knows(word)]
 
     def page(self, word: str) -> ManualPage:
-        """Return the page or section of that name, or the runbook of that alert. Raises UsageError."""
-        found = self._named(word)
-        if found is None:
+        """Return a page or section by name, or the runbook for an alert name.
+
+        Raises UsageError if it does not exist.
+        """
+        page = self._named(word)
+        if page is None:
             raise UsageError("the manual has no page with this name", subject=word, next_step=_LIST_PAGES)
-        return found
+        return page
 
-    def _named(self, word: str) -> ManualPage | None:
-        path, _, place = word.strip().removeprefix("../").removeprefix("docs/").partition("#")
-        wanted = path.removesuffix(".md").removesuffix(f"/{_INDEX}")
-        wanted = self._runbooks.get(wanted, wanted)
-        if wanted.startswith("adr/"):  # Each decision used to have its own page.
-            wanted = "adr"
-        for former_name in (f"{wanted}/{place}", wanted):
+    def _named(self, reference: str) -> ManualPage | None:
+        path, _, fragment = reference.strip().removeprefix("../").removeprefix("docs/").partition("#")
+        name = path.removesuffix(".md").removesuffix(f"/{_INDEX}")
+        name = self._runbooks.get(name, name)
+        if name.startswith("adr/"):  # old links refer to a separate page for each decision
+            name = "adr"
+        for former_name in (f"{name}/{fragment}", name):
             if former_name in self.former_names:
-                target, _, target_place = self.former_names[former_name].partition("#")
-                page = self._current(target, target_place)
-                return page and replace(page, name=former_name)
-        return self._current(wanted, place)
+                target, _, target_fragment = self.former_names[former_name].partition("#")
+                page = self._current(target, target_fragment)
+                return None if page is None else replace(page, name=former_name)
+        return self._current(name, fragment)
 
-    def _current(self, wanted: str, place: str) -> ManualPage | None:
-        """Return the page or section that has this name now. The folder of a page can be omitted."""
-        last_part = [page for page in self.pages if page.name.rpartition("/")[2] == wanted]
-        whole = [page for page in self.pages if page.name == wanted]
-        if whole + last_part:
-            page = (whole + last_part)[0]
-            return (place and self._section(page.name, place)) or page
-        name, _, place = wanted.rpartition("/")
-        return self._section(name, place) if name else None
+    def _current(self, name: str, fragment: str) -> ManualPage | None:
+        """Look up a page or section by name, ignoring aliases. The page's folder may be omitted."""
+        exact_matches = [page for page in self.pages if page.name == name]
+        matches = exact_matches or [page for page in self.pages if page.name.rpartition("/")[2] == name]
+        if matches:
+            section = self._section(matches[0].name, fragment) if fragment else None
+            return section or matches[0]
+
+        page_name, _, heading = name.rpartition("/")
+        return self._section(page_name, heading) if page_name else None
 
     def _misspelt(self, word: str) -> str:
-        """Return the name that a word, which no page has, was probably meant to be; empty where there is none."""
+        """Return the page name closest to a misspelled word, or an empty string if no correction applies."""
         if not word.isalpha() or self._index.knows(word):
             return ""
         names = [*self.former_names, *(page.name.rpartition("/")[2] for page in self.pages)]
         return next(iter(get_close_matches(word.lower(), names, n=1, cutoff=0.85)), "")
 
     def _section(self, page: str, heading: str) -> ManualPage | None:
-        """Return the section of a page whose heading, or its link, begins so, with all that stands below it."""
-        found = next((each for each in self.pages if page in (each.name, each.name.rpartition("/")[2])), None)
-        if found is None:
+        """Return a section and its subsections, or None. `heading` is an anchor or a prefix of the title."""
+        parent = next(
+            (candidate for candidate in self.pages if page in (candidate.name, candidate.name.rpartition("/")[2])), None
+        )
+        if parent is None:
             return None
         level = 0
-        kept = []
+        lines = []
         is_code = False
-        for line in found.text.splitlines():
+        for line in parent.text.splitlines():
             is_code ^= line.lstrip().startswith("```")
             marks, _, title = line.partition(" ")
             if set(marks) == {"#"} and not is_code:
@@ -333,21 +347,29 @@ class Manual:
                 if not level and len(marks) > 1 and (anchor(title) == heading or title.startswith(heading)):
                     level = len(marks)
             if level:
-                kept.append(line if is_code or set(marks) != {"#"} else line[level - 1 :])
-        if not kept:
+                lines.append(line if is_code or set(marks) != {"#"} else line[level - 1 :])
+        if not lines:
             return None
-        return ManualPage(f"{found.name}/{heading}", "\n".join(kept).strip() + "\n", found.title)
+        return ManualPage(f"{parent.name}/{heading}", "\n".join(lines).strip() + "\n", parent.title)
 
-    def _by_sign(self, question: str) -> Sequence[Section | ManualPage]:
-        """Return what explains a code, an option or another sign of the question, or speaks of it."""
-        for sign in [*signs(question), *([question] if _NAME.fullmatch(question) else [])]:
-            rows = list(rows_about(sign, self._index.sections))
+    def _by_sign(self, query: str) -> Sequence[Section | ManualPage]:
+        """Return the table rows or sections that document an identifier in the query, such as an error code or a
+        flag.
+        """
+        identifiers = signs(query)
+        if _NAME.fullmatch(query):
+            identifiers.append(query)
+
+        for identifier in identifiers:
+            rows = list(rows_about(identifier, self._index.sections))
             if 0 < len({section.name for section, _ in rows}) <= _FEW:
                 parts = [f"{row}\n\nSee also: `etcd-dr docs {section.name}`\n" for section, row in rows]
-                return [ManualPage(rows[0][0].name, "\n".join([f"# {sign}\n", *parts]), rows[0][0].page_title)]
-            speaking = [section for section, _ in rows] or [each for each in self._index.sections if sign in each.text]
-            if speaking and (sign == question or rows):
-                return list(dict.fromkeys(sorted(speaking, key=lambda each: -each.importance)))
+                return [ManualPage(rows[0][0].name, "\n".join([f"# {identifier}\n", *parts]), rows[0][0].page_title)]
+            matches = [section for section, _ in rows] or [
+                candidate for candidate in self._index.sections if identifier in candidate.text
+            ]
+            if matches and (identifier == query or rows):
+                return list(dict.fromkeys(sorted(matches, key=lambda candidate: -candidate.importance)))
         return []
 
     @cached_property
@@ -360,7 +382,7 @@ class Manual:
 
     @cached_property
     def _runbooks(self) -> Mapping[str, str]:
-        """The page of each alert, as the list of alerts has it."""
+        """A mapping from alert names to runbook pages, parsed from the alert reference."""
         alerts = next((page.text for page in self.pages if page.name == _ALERTS), "")
         return {row["alert"]: row["page"] for row in _ALERT.finditer(alerts)}
 
@@ -375,8 +397,7 @@ class Manual:
 
 
 def _importance(page: ManualPage, section: Section) -> float:
-    """Return how much a section counts: the beginning of a page most, and least what is for
-    developers or for looking up."""
+    """Return a section's search multiplier, which favors introductions over index, developer and reference pages."""
     if page.name in _FOLDERS:
         return 0.3
     if section.name == page.name:
@@ -387,7 +408,7 @@ def _importance(page: ManualPage, section: Section) -> float:
 
 
 def _pages_of(package: Path) -> Path:
-    """Return where the pages lie: in a wheel beside the modules, in a checkout in docs/."""
+    """Return the manual's directory: `manual/` in an installed package, or `docs/` in a source checkout."""
     checkout = package.parents[1] / "docs"
     return checkout if checkout.is_dir() and not (package / "manual").is_dir() else package / "manual"
 

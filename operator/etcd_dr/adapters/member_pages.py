@@ -1,10 +1,11 @@
-"""What etcd's HTTP pages say, each read into the value that health rules go by.
+"""Parsers for the responses of etcd's HTTP endpoints, which the health rules evaluate.
 
-- /health answers 200 or 503 with `{"health":"true","reason":""}`; 3.4 has no reason (etcdhttp, health.go).
-- /livez and /readyz came with 3.4.29 and 3.5.11. Failed checks are listed as `[-]name ...` whatever was asked for.
-- /debug/vars is Go's expvar, whose `cmdline` are the arguments of the process
-  (server/etcdserver/api/etcdhttp, serveVars).
-- /metrics (Prometheus text) has some 1500 lines, most of them of gRPC's own; only ours are given to the parser.
+- /health returns 200 or 503 with a body such as `{"health":"true","reason":""}`. etcd 3.4 omits the reason (etcdhttp,
+  health.go).
+- /livez and /readyz were added in 3.4.29 and 3.5.11. They always list failed checks as `[-]name ...`.
+- /debug/vars is Go's expvar output, in which `cmdline` holds the process arguments (server/etcdserver/api/etcdhttp,
+  serveVars).
+- /metrics has about 1,500 lines in the Prometheus text format, mostly gRPC metrics. Only the needed lines are parsed.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from etcd_dr.domain.members.observation import ClockReading, Histogram, HttpChec
 Sample = tuple[str, dict[str, str], float]
 
 _MAX_REASON = 200
-_MAX_SAMPLES = 2000  # nine members have some 200
+_MAX_SAMPLES = 2000  # a nine-member cluster produces about 200
 
 _PLAIN = {
     "etcd_server_leader_changes_seen_total": "leader_changes",
@@ -52,7 +53,7 @@ _NAMES = frozenset({*_PLAIN, *_FLAGS, _FSYNC, _COMMIT, _RTT, _ACTIVE, _DISCONNEC
 
 @dataclass(frozen=True, slots=True)
 class HttpAnswer:
-    """A response. `date` is its Date header."""
+    """The status, body and Date header of an HTTP response."""
 
     status: int
     body: bytes
@@ -60,57 +61,58 @@ class HttpAnswer:
 
 
 class PageMalformed(Exception):
-    """The page arrived and does not hold what it should; never leaves this adapter."""
+    """A response has unexpected content. The member probe converts this exception into a failed result."""
 
 
-def _document(page: HttpAnswer, otherwise: str, *, needs: str = "") -> dict[str, Any]:
-    """Return the JSON of a page, which has the key that it `needs`. Raises PageMalformed with `otherwise`."""
+def _document(response: HttpAnswer, error_message: str, *, needs: str = "") -> dict[str, Any]:
+    """Parse the response body as a JSON object. Raises MalformedResponse if it is invalid or lacks `required_key`."""
     try:
-        document = json.loads(page.body)
+        document = json.loads(response.body)
     except (ValueError, RecursionError) as error:
-        raise PageMalformed(otherwise) from error
+        raise PageMalformed(error_message) from error
     if not isinstance(document, dict) or (needs and needs not in document):
-        raise PageMalformed(otherwise)
+        raise PageMalformed(error_message)
     return document
 
 
-def read_health(page: HttpAnswer) -> HttpHealth:
-    """Return what /health says. Raises PageMalformed."""
-    said = _document(page, "/health did not return the expected JSON", needs="health")
-    return HttpHealth(str(said["health"]).lower() == "true", str(said.get("reason", ""))[:_MAX_REASON])
+def read_health(response: HttpAnswer) -> HttpHealth:
+    """Parse a /health response. Raises MalformedResponse if it is invalid."""
+    document = _document(response, "/health did not return the expected JSON", needs="health")
+    return HttpHealth(str(document["health"]).lower() == "true", str(document.get("reason", ""))[:_MAX_REASON])
 
 
-def read_command_line(page: HttpAnswer) -> tuple[str, ...]:
-    """Return the words that etcd was started with. Raises PageMalformed."""
-    words = _document(page, "/debug/vars did not return the expected expvar JSON", needs="cmdline")["cmdline"]
-    if not isinstance(words, list):
+def read_command_line(response: HttpAnswer) -> tuple[str, ...]:
+    """Return etcd's command line from a /debug/vars response. Raises MalformedResponse if it is invalid."""
+    arguments = _document(response, "/debug/vars did not return the expected expvar JSON", needs="cmdline")["cmdline"]
+    if not isinstance(arguments, list):
         raise PageMalformed("/debug/vars did not return a command line")
-    return tuple(map(str, words))
+    return tuple(map(str, arguments))
 
 
-def read_versions(page: HttpAnswer) -> StoredVersions:
-    """Return what /version says. Raises PageMalformed."""
-    said = _document(page, "/version did not return the expected JSON")
-    return StoredVersions(
-        *(str(said[name])[:_MAX_REASON] if said.get(name) else None for name in ("etcdcluster", "storage"))
-    )
+def read_versions(response: HttpAnswer) -> StoredVersions:
+    """Parse a /version response. Raises MalformedResponse if it is invalid."""
+    document = _document(response, "/version did not return the expected JSON")
+
+    def version(key: str) -> str | None:
+        return str(document[key])[:_MAX_REASON] if document.get(key) else None
+
+    return StoredVersions(version("etcdcluster"), version("storage"))
 
 
-def read_checks(page: HttpAnswer) -> HttpChecks:
-    """Return what /livez or /readyz says."""
-    lines = page.body.decode(errors="replace").splitlines()
+def read_checks(response: HttpAnswer) -> HttpChecks:
+    """Parse a /livez or /readyz response."""
+    lines = response.body.decode(errors="replace").splitlines()
     failed = tuple(line[3:].partition(" ")[0][:_MAX_REASON] for line in lines if line.startswith("[-]"))
-    return HttpChecks(is_passed=page.status == 200, failed=failed[:20])
+    return HttpChecks(is_passed=response.status == 200, failed=failed[:20])
 
 
-def read_clock(page: HttpAnswer, *, ended_at: datetime, seconds: float) -> ClockReading | None:
-    """Return how far the sender's clock was from ours; None without a Date header that can be read.
+def read_clock(response: HttpAnswer, *, ended_at: datetime, seconds: float) -> ClockReading | None:
+    """Estimate the server's clock offset from the Date header, or return None if the header is missing or invalid.
 
-    The page was asked for at most `seconds` before `ended_at`, which is by our clock, and its header was written in
-    between.
+    `ended_at` is the local time at which the request completed, and `seconds` is an upper bound on its duration.
     """
     try:
-        date = parsedate_to_datetime(page.date or "")
+        date = parsedate_to_datetime(response.date or "")
     except ValueError:
         return None
     if date.tzinfo is None:
@@ -119,10 +121,10 @@ def read_clock(page: HttpAnswer, *, ended_at: datetime, seconds: float) -> Clock
     return ClockReading.between(date.timestamp(), asked_at=end - seconds, answered_at=end, unit_seconds=1)
 
 
-def read_metrics(page: HttpAnswer) -> MemberMetrics:
-    """Return the readings that rules use. Raises PageMalformed."""
+def read_metrics(response: HttpAnswer) -> MemberMetrics:
+    """Extract the metrics that the health rules use. Raises MalformedResponse if the response is invalid."""
     try:
-        samples = list(_samples(page.body.decode()))
+        samples = list(_samples(response.body.decode()))
         if not samples:
             raise PageMalformed("/metrics returned no etcd metrics")
         return _readings(samples)
@@ -131,7 +133,7 @@ def read_metrics(page: HttpAnswer) -> MemberMetrics:
 
 
 def _readings(samples: list[Sample]) -> MemberMetrics:
-    """Raises ValueError for a label that is no member id."""
+    """Build the member's metrics from Prometheus samples. Raises ValueError if a label has an invalid member ID."""
     numbers: dict[str, Any] = {_PLAIN[name]: value for name, _, value in samples if name in _PLAIN}
     flags: dict[str, Any] = {_FLAGS[name]: value > 0 for name, _, value in samples if name in _FLAGS}
     return MemberMetrics(
@@ -141,8 +143,7 @@ def _readings(samples: list[Sample]) -> MemberMetrics:
         wal_fsync=_histogram(samples, _FSYNC),
         backend_commit=_histogram(samples, _COMMIT),
         active_peers={
-            peer: any(v > 0 for n, labels, v in samples if n == _ACTIVE and labels.get("Remote") == hex_id)
-            for peer, hex_id in _labelled_ids(samples, _ACTIVE, "Remote")
+            peer: _is_peer_active(samples, hex_id) for peer, hex_id in _labelled_ids(samples, _ACTIVE, "Remote")
         },
         peer_disconnects=sum(value for name, _, value in samples if name == _DISCONNECTED),
         peer_round_trip={
@@ -156,30 +157,37 @@ def _readings(samples: list[Sample]) -> MemberMetrics:
     )
 
 
-def _samples(text: str) -> Iterator[Sample]:
-    from prometheus_client.parser import text_string_to_metric_families  # noqa: PLC0415 - heavy; only where needed
+def _is_peer_active(samples: list[Sample], hex_id: str) -> bool:
+    return any(value > 0 for name, labels, value in samples if name == _ACTIVE and labels.get("Remote") == hex_id)
 
-    named = ((line.partition("{")[0].partition(" ")[0], line) for line in text.splitlines())
-    wanted = [line for name, line in named if name in _NAMES or (name in _CALLS and _OF_SNAPSHOTS in line)]
-    if len(wanted) > _MAX_SAMPLES:
+
+def _samples(text: str) -> Iterator[Sample]:
+    # prometheus_client is slow to import, and not every command that probes members reads metrics.
+    from prometheus_client.parser import text_string_to_metric_families  # noqa: PLC0415
+
+    lines_with_names = ((line.partition("{")[0].partition(" ")[0], line) for line in text.splitlines())
+    relevant_lines = [
+        line for name, line in lines_with_names if name in _NAMES or (name in _CALLS and _OF_SNAPSHOTS in line)
+    ]
+    if len(relevant_lines) > _MAX_SAMPLES:
         raise PageMalformed(f"/metrics returned too many matching samples (more than {_MAX_SAMPLES})")
-    for family in text_string_to_metric_families("\n".join(wanted) + "\n"):
+    for family in text_string_to_metric_families("\n".join(relevant_lines) + "\n"):
         for sample in family.samples:
             if math.isfinite(sample.value):
                 yield sample.name, sample.labels, sample.value
 
 
-def _histogram(samples: list[Sample], name: str, **wanted: str) -> Histogram:
+def _histogram(samples: list[Sample], name: str, **required_labels: str) -> Histogram:
     buckets = {
         float(labels["le"]): value
         for sample, labels, value in samples
-        if sample == name and "le" in labels and all(labels.get(k) == v for k, v in wanted.items())
+        if sample == name and "le" in labels and all(labels.get(k) == v for k, v in required_labels.items())
     }
     return Histogram(tuple(sorted(buckets.items())))
 
 
 def _labelled_ids(samples: list[Sample], name: str, label: str) -> list[tuple[int, str]]:
-    """Return the member ids in a label, as numbers and as written. Raises ValueError."""
+    """Return the member IDs in a metric's label as (integer, text) pairs. Raises ValueError for an invalid ID."""
     texts = {labels[label] for sample, labels, _ in samples if sample == name and label in labels}
     if any(len(text) > 16 for text in texts):
         raise ValueError(f"label {label} is not a valid member ID")

@@ -1,15 +1,15 @@
-"""Asks members over HTTP and TLS with the standard library: pages, the Date header, certificates.
+"""Probes of an etcd member's HTTP endpoints, clock and TLS certificate.
 
-- Every wait ends with the deadline, every body at a limit, and every failure is one of our errors.
-- Certificates are read afresh each time; nothing is remembered.
+Requests have a timeout and a response size limit, and failures are translated into etcd-dr errors. Certificates are
+never cached. A probe has these steps:
 
-A visit:
-1. Connect; with TLS the certificate must be one that the CA file signed. If it is not, connect once more only to look
-   at it, so that "expired" can be distinguished from "signed by another authority".
-2. Ask in the order /livez, /metrics, /debug/vars, /version, /health, /readyz: cheap first, what needs quorum last.
-3. The clock is read from the response that came fastest.
-4. Where the client URL has no pages (--listen-client-http-urls), and the member runs on this machine,
-   its process tells where they are.
+1. Connect and verify the server certificate. If verification fails, reconnect without it to fetch the certificate, so
+   that an expired certificate can be distinguished from an unknown CA.
+2. Request /livez, /metrics, /debug/vars, /version, /health and /readyz. Cheap requests come first, and requests that
+   need quorum come last.
+3. Estimate the clock offset from the fastest response.
+4. If the client URL does not serve HTTP (--listen-client-http-urls) and the member runs on this machine, find the HTTP
+   URLs in the settings of its process.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from etcd_dr.adapters.connections import (
     read_tls_material,
     trusting_context,
 )
+from etcd_dr.adapters.local_listeners import pages_elsewhere
 from etcd_dr.adapters.member_pages import (
     HttpAnswer,
     PageMalformed,
@@ -47,7 +48,6 @@ from etcd_dr.adapters.member_pages import (
     read_metrics,
     read_versions,
 )
-from etcd_dr.adapters.this_server import pages_elsewhere
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.members.observation import (
     NOT_ASKED,
@@ -71,9 +71,10 @@ T = TypeVar("T")
 
 
 class HttpConnection:
-    """An open connection; use it as a context manager. `peer_der` is the certificate it showed, None without TLS.
+    """A context manager for an HTTP connection whose requests share one deadline.
 
-    `context` None: without TLS. Raises MemberTimeout, MemberUnreachable or TlsRefused.
+    The constructor connects, using TLS if `context` is set, and raises MemberTimeout, MemberUnreachable or TlsRefused
+    on failure. `peer_der` is the server's certificate, or None without TLS.
     """
 
     def __init__(
@@ -91,7 +92,7 @@ class HttpConnection:
         self._monotonic = monotonic
         self._ends_at = monotonic() + deadline
         self._http = http.client.HTTPConnection(endpoint.host, endpoint.port)
-        self._http.auto_open = 0  # after "Connection: close" it must not reconnect, and not in plain text
+        self._http.auto_open = 0  # an automatic reconnect after "Connection: close" would not use TLS
         with self._told():
             stream = self._dialled(min(dial_seconds, self._left()))
             try:
@@ -129,7 +130,7 @@ class HttpConnection:
             raise MemberTimeout(f"connection timed out after {seconds:.3g} s", subject=self._endpoint.url) from error
 
     def get(self, path: str, *, limit_bytes: int) -> HttpAnswer:
-        """Return a page. Raises MemberTimeout, MemberUnreachable, TlsRefused, or EtcdError."""
+        """Send a GET request. Raises MemberTimeout, MemberUnreachable, TlsRefused or EtcdError."""
         with self._told():
             self._hurry()
             self._http.request("GET", path)
@@ -152,16 +153,18 @@ class HttpConnection:
             self._http.sock.settimeout(self._left())
 
     def _left(self) -> float:
-        left = self._ends_at - self._monotonic()
-        if left <= 0:
+        remaining_seconds = self._ends_at - self._monotonic()
+        if remaining_seconds <= 0:
             raise TimeoutError
-        return left
+        return remaining_seconds
 
 
 @contextlib.contextmanager
 def told_plainly(url: str, *, seconds: float) -> Iterator[None]:
-    """Turn what an HTTP client of the standard library raises into our errors: the most specific
-    first, since all are OSErrors."""
+    """Translate socket, TLS and `http.client` exceptions into etcd-dr errors.
+
+    The order of the handlers matters, because most of these exceptions are subclasses of OSError.
+    """
     try:
         yield
     except TimeoutError as error:
@@ -181,10 +184,10 @@ def told_plainly(url: str, *, seconds: float) -> Iterator[None]:
 
 
 def shown_certificate(connection: HttpConnection, role: CertificateRole, url: str) -> Answer[Certificate]:
-    """Return the certificate that the other side presented; not asked for without TLS."""
+    """Return the certificate that the server presented, or an empty result if the connection does not use TLS."""
     if connection.peer_der is None:
         return Answer()
-    from cryptography import x509  # noqa: PLC0415 - heavy, see adapters.connections
+    from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
 
     try:
         return Answer(described(x509.load_der_x509_certificate(connection.peer_der), role, url))
@@ -193,7 +196,7 @@ def shown_certificate(connection: HttpConnection, role: CertificateRole, url: st
 
 
 class SocketPortProbe:
-    """Implements ports.control_plane.PortProbe."""
+    """A `PortProbe` that checks TCP ports by connecting from this machine."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -211,12 +214,12 @@ class SocketPortProbe:
     def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
         try:
             with self._connect(host, port, accepting_context(), deadline) as connection:
-                shown = shown_certificate(connection, CertificateRole.SERVER, host_and_port(host, port))
+                certificate = shown_certificate(connection, CertificateRole.SERVER, host_and_port(host, port))
         except EtcdDrError as error:
             return Answer.failed(Failure.of(error))
-        if shown.value is None:
-            return Answer(failure=shown.failure)
-        return Answer(shown.value.issuer_key_id or shown.value.issuer)
+        if certificate.value is None:
+            return Answer(failure=certificate.failure)
+        return Answer(certificate.value.issuer_key_id or certificate.value.issuer)
 
     def _connect(self, host: str, port: int, context: ssl.SSLContext | None, deadline: float) -> HttpConnection:
         endpoint = Endpoint(host_and_port(host, port), host, port, uses_tls=context is not None)
@@ -224,17 +227,17 @@ class SocketPortProbe:
 
 
 def addresses_behind(url: str) -> tuple[str, ...]:
-    """Return the addresses that the URL's host leads to from here, without a repetition."""
+    """Return the distinct IP addresses of the URL's host, or an empty tuple if it cannot be resolved."""
     try:
-        found = socket.getaddrinfo(urlsplit(url).hostname, None, type=socket.SOCK_STREAM)
-    except (OSError, ValueError):  # a name that is none may be either
+        records = socket.getaddrinfo(urlsplit(url).hostname, None, type=socket.SOCK_STREAM)
+    except (OSError, ValueError):  # an invalid host name can raise either
         return ()
-    return tuple(dict.fromkeys(str(address[0]) for *_, address in found))
+    return tuple(dict.fromkeys(str(address[0]) for *_, address in records))
 
 
 @dataclass(slots=True)
 class _Visit:
-    """One connection, and the clock reading that came from it. A connection that broke answers no further page."""
+    """A series of requests over one connection. After a connection failure, all later requests return that failure."""
 
     connection: HttpConnection
     clock: Clock
@@ -246,64 +249,68 @@ class _Visit:
     ) -> Answer[T]:
         if self.broken is not None:
             return Answer.failed(self.broken)
-        begun = self.clock.monotonic()
+        started_at = self.clock.monotonic()
         try:
-            page = self.connection.get(path, limit_bytes=limit_bytes)
-            self._read_clock(page, begun=begun)
-            if page.status not in _UNDERSTOOD:
-                return Answer.failed(Failure(f"http.{page.status}", f"{path} returned HTTP {page.status}"))
-            return Answer(understand(page), seconds=self.clock.monotonic() - begun)
+            response = self.connection.get(path, limit_bytes=limit_bytes)
+            self._read_clock(response, begun=started_at)
+            if response.status not in _UNDERSTOOD:
+                return Answer.failed(Failure(f"http.{response.status}", f"{path} returned HTTP {response.status}"))
+            return Answer(understand(response), seconds=self.clock.monotonic() - started_at)
         except PageMalformed as error:
             return Answer.failed(Failure(_MALFORMED, str(error)))
         except EtcdDrError as error:
             self.broken = Failure.of(error)
-            return Answer.failed(self.broken, seconds=self.clock.monotonic() - begun)
+            return Answer.failed(self.broken, seconds=self.clock.monotonic() - started_at)
 
-    def _read_clock(self, page: HttpAnswer, *, begun: float) -> None:
-        """Keep the page's date, unless an earlier page gave a more exact one.
+    def _read_clock(self, response: HttpAnswer, *, begun: float) -> None:
+        """Record the clock offset from a response, unless an earlier response gave a more precise reading.
 
-        Our own clock is read after the page was, its body included, and whatever held us up since: all of that is
-        counted as the round trip, or it would look like a clock that is behind.
+        The round trip includes reading the body and any local delay since then. Otherwise the member's clock would
+        appear to be slow.
         """
         ended_at = self.clock.now()
-        reading = read_clock(page, ended_at=ended_at, seconds=self.clock.monotonic() - begun)
+        reading = read_clock(response, ended_at=ended_at, seconds=self.clock.monotonic() - begun)
         if reading and (self.reading is None or reading.resolution_seconds < self.reading.resolution_seconds):
             self.reading = reading
 
 
 class HttpMemberProbe:
-    """Implements ports.etcd.MemberProbe."""
+    """A `MemberProbe` based on the standard library's HTTP client."""
 
     def __init__(self, section: EtcdSection, *, clock: Clock) -> None:
         self._section = section
         self._clock = clock
 
     def visit(self, url: str, *, deadline: float) -> HttpProbe:
-        """An address may lead to several members: where a connection fails at once, the next may find
-        one that is up."""
-        ends = self._clock.monotonic() + deadline
-        first = seen = self._visit(url, deadline=deadline)
+        """Probe the HTTP endpoints at `url`.
+
+        A failed connection is retried, because a load balancer may route the next attempt to a member that is running.
+        """
+        ends_at = self._clock.monotonic() + deadline
+        first_probe = probe = self._visit(url, deadline=deadline)
         for _ in range(_CONNECTIONS - 1):
-            left = ends - self._clock.monotonic()
-            if seen.live.failure_code != MemberUnreachable.code or left <= 0:
+            remaining_seconds = ends_at - self._clock.monotonic()
+            if probe.live.failure_code != MemberUnreachable.code or remaining_seconds <= 0:
                 break
-            seen = self._visit(url, deadline=left)
-        if seen.live.failure_code == MemberTimeout.code:
-            return first
-        is_elsewhere = seen.metrics.failure_code not in ("", ConfigError.code)
-        for place in pages_elsewhere(_endpoint_of(url)) if is_elsewhere else ():
-            found = self._visit(place, deadline=max(0.0, ends - self._clock.monotonic()))
-            if found.metrics.is_known:
-                return replace(found, certificate=seen.certificate)
-        return seen
+            probe = self._visit(url, deadline=remaining_seconds)
+        if probe.live.failure_code == MemberTimeout.code:
+            return first_probe
+        if probe.metrics.failure_code in ("", ConfigError.code):
+            return probe
+
+        for http_url in pages_elsewhere(_endpoint_of(url)):
+            fallback = self._visit(http_url, deadline=max(0.0, ends_at - self._clock.monotonic()))
+            if fallback.metrics.is_known:
+                return replace(fallback, certificate=probe.certificate)
+        return probe
 
     def _visit(self, url: str, *, deadline: float) -> HttpProbe:
         try:
             with self._connect(_endpoint_of(url), deadline) as connection:
                 return self._ask_all(connection, url)
         except TlsRefused as error:
-            seen = self.certificate(url, role=CertificateRole.SERVER, deadline=deadline)
-            return replace(_all_failed(Failure.of(error)), certificate=seen)
+            certificate = self.certificate(url, role=CertificateRole.SERVER, deadline=deadline)
+            return replace(_all_failed(Failure.of(error)), certificate=certificate)
         except EtcdDrError as error:
             return _all_failed(Failure.of(error))
 
@@ -324,24 +331,28 @@ class HttpMemberProbe:
         try:
             section = as_now(self._section)
             files = ((section.cert, CertificateRole.CLIENT), (section.cacert, CertificateRole.CA))
-            return Answer(tuple(one for path, role in files if path for one in read_certificates(path, role)))
+            certificates: list[Certificate] = []
+            for path, role in files:
+                if path:
+                    certificates.extend(read_certificates(path, role))
+            return Answer(tuple(certificates))
         except EtcdDrError as error:
             return Answer.failed(Failure(error.code, str(error), error.next_step))
 
     def _ask_all(self, connection: HttpConnection, url: str) -> HttpProbe:
-        visit = _Visit(connection, self._clock)
+        session = _Visit(connection, self._clock)
         probe = HttpProbe(
             certificate=shown_certificate(connection, CertificateRole.SERVER, url),
-            live=visit.ask("/livez", read_checks),
-            metrics=visit.ask("/metrics", read_metrics, limit_bytes=_METRICS_BYTES),
-            command_line=visit.ask("/debug/vars", read_command_line),
-            versions=visit.ask("/version", read_versions),
-            health=visit.ask("/health", read_health),
-            ready=visit.ask("/readyz?verbose", read_checks),
+            live=session.ask("/livez", read_checks),
+            metrics=session.ask("/metrics", read_metrics, limit_bytes=_METRICS_BYTES),
+            command_line=session.ask("/debug/vars", read_command_line),
+            versions=session.ask("/version", read_versions),
+            health=session.ask("/health", read_health),
+            ready=session.ask("/readyz?verbose", read_checks),
         )
-        # A member that answers nothing at all, not even a refusal, gave no Date either.
-        no_clock = visit.broken or Failure(_MALFORMED, "no Date header received")
-        clock = Answer(visit.reading) if visit.reading else Answer[ClockReading].failed(no_clock)
+        # If the connection failed before the first response, that failure explains the missing Date header.
+        clock_failure = session.broken or Failure(_MALFORMED, "no Date header received")
+        clock = Answer(session.reading) if session.reading else Answer[ClockReading].failed(clock_failure)
         return replace(probe, clock=clock)
 
     def _connect(self, endpoint: Endpoint, deadline: float, *, trusts: bool = True) -> HttpConnection:
@@ -361,11 +372,11 @@ class HttpMemberProbe:
 
 
 def _endpoint_of(url: str) -> Endpoint:
-    """Return where the pages are served. What else `health.http_urls` may hold, such as a path, is not needed."""
+    """Parse a URL into an endpoint, ignoring the path and credentials that `health.http_urls` may include."""
     scheme, _, rest = url.partition("://")
     return parse_endpoint(f"{scheme}://{rest.partition('/')[0].rpartition('@')[2]}")
 
 
 def _all_failed(failure: Failure) -> HttpProbe:
     failed: Answer[Any] = Answer.failed(failure)
-    return HttpProbe(**{each.name: failed for each in fields(HttpProbe)})
+    return HttpProbe(**{field.name: failed for field in fields(HttpProbe)})

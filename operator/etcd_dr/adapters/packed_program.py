@@ -1,8 +1,8 @@
-"""The archive of a release on its way into a kit and out of it.
+"""Packs an etcd-dr release into a break-glass kit, and test-runs the release that a kit contains.
 
-- A release's archive is compressed with zstd, which a bare node may not have; in a kit it is a `.tar.gz`.
-- Whoever runs the program from such an archive needs no file: what was unpacked is packed again.
-- Archives are read as streams: they have a hundred megabytes, and three times that unpacked.
+- Releases are compressed with zstd, which a minimal node may not have, so a kit contains a `.tar.gz` instead.
+- If etcd-dr runs from an extracted release, that directory is repacked and the original archive is not needed.
+- Archives are streamed, because they are about 100 MB compressed and 300 MB extracted.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, cast
 
+import zstandard
+
 from etcd_dr import __version__
 from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
 from etcd_dr.adapters.local_files import OTHER_SCRATCH_DIR, told_when_full
@@ -33,7 +35,8 @@ _NAME = re.compile(r"(?P<program>etcd-dr-[^/]+-linux-(?P<architecture>\w+))\.tar
 _ETCD = re.compile(r"[^/]+/etcd/etcd-(?P<minor>\d+\.\d+)/etcd")
 _COMMAND = "bin/etcd-dr"
 _STARTING_SECONDS = 60.0
-_GZIP_LEVEL, _READ_BYTES = 4, 1 << 20  # level 6 takes twice as long for 3 % less
+_GZIP_LEVEL = 4  # level 6 takes twice as long and saves only 3%
+_READ_BYTES = 1 << 20
 _ZSTD = b"\x28\xb5\x2f\xfd"
 _FETCH = hint("Download the archive from the releases page, or build it from source:", ShellCommand("make release"))
 
@@ -43,12 +46,15 @@ def this_architecture() -> str:
 
 
 class ReleasedArchive:
-    """Implements ports.machine.PackedProgram with a file. It is read once before anything is written."""
+    """A `PackedProgram` backed by a release archive file."""
 
     def __init__(self, file: Path) -> None:
-        """Raises UsageError where it is named as no archive of ours is, and FileUnreadable."""
-        named = _NAME.fullmatch(file.name)
-        if named is None:
+        """Scan the archive, so that a bad file is rejected before the kit is written.
+
+        Raises UsageError if the file name is invalid, and FileUnreadable if the archive is damaged or incomplete.
+        """
+        name_match = _NAME.fullmatch(file.name)
+        if name_match is None:
             raise UsageError(
                 "invalid archive name: expected etcd-dr-VERSION-linux-ARCHITECTURE.tar.zst",
                 subject=str(file),
@@ -58,24 +64,24 @@ class ReleasedArchive:
         minors = set()
         has_command = False
         unpacked_bytes = 0
-        with _opened(file) as packed:
-            for member in packed:
+        with _opened(file) as tar:
+            for member in tar:
                 unpacked_bytes += member.size
                 has_command = has_command or member.name.partition("/")[2] == _COMMAND
-                if found := _ETCD.fullmatch(member.name):
-                    minors.add(found["minor"])
+                if etcd_match := _ETCD.fullmatch(member.name):
+                    minors.add(etcd_match["minor"])
         if not has_command:
             raise FileUnreadable(f"the archive does not contain {_COMMAND}", subject=str(file), next_step=_FETCH)
-        self.archive = KitArchive(f"{named['program']}.tar.gz", tuple(sorted(minors)), unpacked_bytes)
+        self.archive = KitArchive(f"{name_match['program']}.tar.gz", tuple(sorted(minors)), unpacked_bytes)
 
     def pack(self, write: Callable[[bytes], object]) -> None:
-        with _opened(self._file) as packed, _packing(write) as anew:
-            for member in packed:
-                anew.addfile(member, packed.extractfile(member) if member.isreg() else None)
+        with _opened(self._file) as tar, _packing(write) as output:
+            for member in tar:
+                output.addfile(member, tar.extractfile(member) if member.isreg() else None)
 
 
 class UnpackedArchive:
-    """Implements ports.machine.PackedProgram with a directory that an archive was unpacked into."""
+    """A `PackedProgram` backed by the directory of an extracted release."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -86,77 +92,75 @@ class UnpackedArchive:
         self.archive = KitArchive(name, tuple(sorted(minors)), size)
 
     def pack(self, write: Callable[[bytes], object]) -> None:
-        with _packing(write) as anew:
-            anew.add(self._root, arcname=self.archive.directory, filter=_of_root)
+        with _packing(write) as output:
+            output.add(self._root, arcname=self.archive.directory, filter=_of_root)
 
 
-def find_program(named: Path | None) -> ReleasedArchive | UnpackedArchive | None:
-    """Return what a kit can have: the file that was named, else what this program was unpacked from;
-    None: it was installed otherwise.
+def find_program(archive_file: Path | None) -> ReleasedArchive | UnpackedArchive | None:
+    """Return the release to include in a kit: `archive_file` if given, or else the running installation.
 
-    Raises UsageError and FileUnreadable for the file.
+    Returns None if no file is given and etcd-dr was not installed from a release archive. Raises UsageError or
+    FileUnreadable if the file is invalid.
     """
-    if named is not None:
-        return ReleasedArchive(named)
+    if archive_file is not None:
+        return ReleasedArchive(archive_file)
     root = Path(sys.prefix).parent
     return UnpackedArchive(root) if (root / _COMMAND).is_file() and (root / "etcd").is_dir() else None
 
 
 @contextmanager
 def started(file: Path, archive: KitArchive, *, scratch: ScratchDirectories) -> Iterator[StartedProgram]:
-    """Implements ports.machine.StartProgram."""
-    named = _NAME.fullmatch(file.name)
-    if named is not None and named["architecture"] != this_architecture():
+    """Extract a kit's release to a temporary directory, check that it runs, and yield its version and restore tool."""
+    name_match = _NAME.fullmatch(file.name)
+    if name_match is not None and name_match["architecture"] != this_architecture():
         raise ToolFailed(
-            f"the archive is built for {named['architecture']}, but this machine is {this_architecture()}",
+            f"the archive is built for {name_match['architecture']}, but this machine is {this_architecture()}",
             subject=file.name,
             next_step="Test the kit on a control-plane node. If the nodes use this machine's architecture, the kit "
             "contains the wrong archive. Recreate the kit with the correct one (--archive FILE).",
         )
-    with scratch.open(expected_bytes=archive.unpacked_bytes) as place:
-        with _opened(file) as packed:
-            packed.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
-            with told_when_full(place.parent, next_step=OTHER_SCRATCH_DIR):
-                packed.extractall(place)  # noqa: S202 - its filter keeps everything inside
-        root = place / archive.directory
+    with scratch.open(expected_bytes=archive.unpacked_bytes) as directory:
+        with _opened(file) as tar:
+            tar.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
+            with told_when_full(directory.parent, next_step=OTHER_SCRATCH_DIR):
+                tar.extractall(directory)  # noqa: S202 - the extraction filter prevents path traversal
+        root = directory / archive.directory
         programs = InstalledPrograms([root / "etcd"])
-        yield StartedProgram(_reported_version(root, file, place), EtcdutlRestorer(programs))
+        yield StartedProgram(_reported_version(root, file, directory), EtcdutlRestorer(programs))
 
 
-def _reported_version(root: Path, file: Path, place: Path) -> str:
-    """Return the version that the program in there reports, without anything of this one's surroundings."""
+def _reported_version(root: Path, file: Path, directory: Path) -> str:
+    """Run the extracted etcd-dr with a minimal environment and return its version."""
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             [root / _COMMAND, "version", "-o", "json"],
-            env={"PATH": "/usr/bin:/bin", "HOME": str(place)},
+            env={"PATH": "/usr/bin:/bin", "HOME": str(directory)},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=_STARTING_SECONDS,
             check=True,
         )
-        return str(json.loads(done.stdout)["version"])
+        return str(json.loads(result.stdout)["version"])
     except (OSError, subprocess.SubprocessError, ValueError, KeyError) as error:
-        told = getattr(error, "stderr", None) or b""
-        reason = told.decode(errors="replace").strip().rpartition("\n")[2] or str(error)
+        stderr = getattr(error, "stderr", None) or b""
+        reason = stderr.decode(errors="replace").strip().rpartition("\n")[2] or str(error)
         raise ToolFailed(
             f"the etcd-dr program in the archive failed to start: {reason}"[:300],
             subject=file.name,
-            next_step=f"If {place.parent} is mounted noexec, set scratch_dir (ETCD_DR_SCRATCH_DIR) to another "
+            next_step=f"If {directory.parent} is mounted noexec, set scratch_dir (ETCD_DR_SCRATCH_DIR) to another "
             "directory.",
         ) from error
 
 
 @contextmanager
 def _opened(file: Path) -> Iterator[tarfile.TarFile]:
-    """Read an archive as a stream; every way of being damaged is FileUnreadable."""
-    import zstandard  # noqa: PLC0415 - heavy, and a kit's own archive does not need it
-
+    """Open a zstd or gzip tar archive for streaming. Raises FileUnreadable if it is damaged."""
     try:
         with file.open("rb") as raw:
             is_zstd = raw.read(4) == _ZSTD
         unpack = zstandard.open if is_zstd else gzip.open
-        with unpack(file, "rb") as plain, tarfile.open(fileobj=plain, mode="r|") as packed:
-            yield packed
+        with unpack(file, "rb") as decompressed, tarfile.open(fileobj=decompressed, mode="r|") as tar:
+            yield tar
     except (OSError, EOFError, tarfile.TarError, zlib.error, zstandard.ZstdError) as error:
         raise FileUnreadable(f"cannot extract the archive: {error}", subject=str(file), next_step=_FETCH) from error
 
@@ -170,8 +174,8 @@ class _Sink:
 def _packing(write: Callable[[bytes], object]) -> Iterator[tarfile.TarFile]:
     sink = cast("IO[bytes]", _Sink(write))
     with (
-        gzip.GzipFile(filename="", fileobj=sink, mode="wb", compresslevel=_GZIP_LEVEL, mtime=0) as packed,
-        tarfile.TarFile(fileobj=packed, mode="w", copybufsize=_READ_BYTES) as archive,
+        gzip.GzipFile(filename="", fileobj=sink, mode="wb", compresslevel=_GZIP_LEVEL, mtime=0) as compressed,
+        tarfile.TarFile(fileobj=compressed, mode="w", copybufsize=_READ_BYTES) as archive,
     ):
         yield archive
 

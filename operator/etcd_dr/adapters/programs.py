@@ -1,15 +1,4 @@
-"""Programs of this machine: run to their end, spoken with, started as children, found by their command line.
-
-- A program that is run to its end is over when the call is: at the deadline, when cancelled and on any error it is
-  killed with all that it started, and waited for.
-- A child cannot outlive this process. Linux ends it when its parent's *thread* ends, if the child asked for it
-  (prctl(2), PR_SET_PDEATHSIG). So the child asks by itself, in a few lines of Python that then become the program (code
-  between fork and exec in this process would not be safe beside gRPC's threads), and all children are started by one
-  thread that lives as long as the interpreter.
-- A process that something else started is known by its command line in /proc, never by a number that was noted earlier:
-  numbers are reused. It is signalled through a pidfd that was opened before its command line was read for the last time
-  (pidfd_open(2), Linux 5.3). One that ended and was not waited for by its parent counts as gone.
-"""
+"""Helpers for running local programs, either to completion or in the background."""
 
 from __future__ import annotations
 
@@ -38,16 +27,17 @@ from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 Write = Callable[[bytes], object]
 Feed = Callable[[Write], object]
-"""Pushes what the program reads on its standard input; called in a thread of its own."""
+"""A function that writes a program's standard input. It runs in a separate thread."""
 Matches = Callable[[Sequence[str]], bool]
-"""Recognises a process by its command line."""
+"""A predicate that identifies a process by its command line."""
 
 _CHUNK_BYTES = 1 << 18
 _ERRORS_BYTES = 8192
 _LOG_BYTES = 1 << 16
 _PIECE_BYTES = 1 << 16
-# Runs in the child: argv is the expected parent, then the program with its arguments. The second check closes the gap
-# in which the parent may have died before the child asked.
+_CMDLINE_READ_BYTES = 1 << 16
+# This script runs in the child. Its arguments are the parent's PID and the command. The PID check handles a parent that
+# died before the child set PR_SET_PDEATHSIG.
 _BECOME = f"""\
 import ctypes, os, sys
 ctypes.CDLL(None).prctl(1, {signal.SIGKILL.value})
@@ -56,23 +46,26 @@ if os.getppid() != int(sys.argv[1]):
 os.execvpe(sys.argv[2], sys.argv[2:], os.environ)
 """
 _starter = ThreadPoolExecutor(max_workers=1, thread_name_prefix="child-starter")
-# Below Linux's ephemeral range (ip(7), ip_local_port_range: 32768 and up), so no outgoing connection takes one away.
+# These ports are below Linux's ephemeral range (ip(7), ip_local_port_range), so outgoing connections never use them.
 _PORTS = range(10_240, 32_768)
 _given_ports: set[int] = set()
 
 
 class DeadlinePassed(Exception):
-    """The program did not end in time and was killed; the text is the end of its standard error."""
+    """The program timed out and was killed. The message, if any, is the tail of its stderr."""
 
 
 class InputLeft(Exception):
-    """The program ended well, and had not read everything."""
+    """The program exited successfully without reading all of its input."""
 
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """How a program ended. `status` is negative for a signal; `output` is empty where it was written elsewhere;
-    `errors` is the end of standard error."""
+    """The exit status and output of a program.
+
+    `status` is negative if a signal killed the program. `output` is empty if stdout was streamed to a callback.
+    `errors` is the tail of stderr.
+    """
 
     status: int
     output: bytes = b""
@@ -89,22 +82,24 @@ def run_program(
     environ: Mapping[str, str] | None = None,
     joins_errors: bool = False,
 ) -> Completed:
-    """Run a program and return how it ended; `deadline` is in seconds.
+    """Run a program to completion, with an optional `deadline` in seconds.
 
-    With `joins_errors` standard error is part of the output, whole. Raises DeadlinePassed, Cancelled, ToolMissing, and
-    whatever `feed` or `write` raise, once the program was ended.
+    On timeout, cancellation or any other error, the program's process group is killed and the program is reaped. If
+    `merge_stderr` is set, the output includes all of stderr.
+
+    Raises ProgramTimeout, Cancelled or ToolMissing, and propagates exceptions from `feed` and `write`.
     """
     raise_if_cancelled(cancellation)
-    # A file, not a pipe: a background process that is left behind (ssh's shared connection) may keep it open for long.
-    with tempfile.TemporaryFile() as errors:
+    # Use a file, because a background process (such as an SSH control master) could keep a pipe open indefinitely.
+    with tempfile.TemporaryFile() as stderr_file:
         try:
             process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL if feed is None else subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT if joins_errors else errors,
+                stderr=subprocess.STDOUT if joins_errors else stderr_file,
                 env=environ,
-                start_new_session=True,  # Ctrl-C is for us: we end the program in order
+                start_new_session=True,  # Ctrl-C must reach only this process, which then stops the program
             )
         except OSError as error:
             is_absent = isinstance(error, FileNotFoundError)
@@ -115,23 +110,23 @@ def run_program(
                 subject=command[0],
                 next_step=f"Install {command[0]}, or add its directory to PATH.",
             ) from error
-        with _Ending(process, seconds=deadline) as ending, cancellation.on_cancel(ending.kill):
-            feeder = _Feeder(process, feed, kill=ending.kill)
+        with _Ending(process, seconds=deadline) as guard, cancellation.on_cancel(guard.kill):
+            feeder = _Feeder(process, feed, kill=guard.kill)
             feeder.start()
             output = _read_all(process, write)
             feeder.join()
             status = process.wait()
         if status != 0:
             raise_if_cancelled(cancellation)
-        if ending.was_late:
-            raise DeadlinePassed(_end_of(errors))
+        if guard.was_late:
+            raise DeadlinePassed(_end_of(stderr_file))
         if feeder.error is not None:
             raise feeder.error
-        return Completed(status, output, _end_of(errors))
+        return Completed(status, output, _end_of(stderr_file))
 
 
 class _Ending:
-    """Kills the process when its time is over, and whatever happens when the context is left."""
+    """A context manager that kills a process on timeout, or on exit if the process is still running."""
 
     def __init__(self, process: subprocess.Popen[bytes], *, seconds: float | None) -> None:
         self._process = process
@@ -139,10 +134,10 @@ class _Ending:
         self.was_late = False
 
     def kill(self) -> None:
-        """End the process and its group: it leads a session of its own. No-op once it was waited for.
+        """Kill the process group, unless the process has been reaped.
 
-        One that ended already may have left others behind, which hold its output open. Until it is waited for, no other
-        process gets its number.
+        A process that has exited may have left children that keep its stdout open. Signaling the group is still safe,
+        because a PID is not reused until the process is reaped.
         """
         if self._process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
@@ -158,7 +153,7 @@ class _Ending:
             self._timer.start()
         return self
 
-    def __exit__(self, *failure: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         if self._timer is not None:
             self._timer.cancel()
         if self._process.returncode is None:
@@ -171,7 +166,7 @@ class _Ending:
 
 
 class _Feeder(threading.Thread):
-    """Pushes standard input, so that a program that answers early is heard."""
+    """Writes a program's stdin in a separate thread, so that its output can be read concurrently."""
 
     def __init__(self, process: subprocess.Popen[bytes], feed: Feed | None, *, kill: Callable[[], None]) -> None:
         super().__init__(name="program-input", daemon=True)
@@ -187,14 +182,14 @@ class _Feeder(threading.Thread):
             self._feed(self._stdin.write)
             self._stdin.close()
         except BrokenPipeError:
-            pass  # the program ended first; its status says why
-        except BaseException as error:  # noqa: BLE001 - it is raised again by the caller's thread
+            pass  # the program exited early, and its status reports the cause
+        except BaseException as error:  # noqa: BLE001 - re-raised in the calling thread
             self.error = error
-            self._kill()  # a half-fed program must not take what it has for the whole
+            self._kill()  # the program must not mistake partial input for complete input
 
 
 def _read_all(process: subprocess.Popen[bytes], write: Write | None) -> bytes:
-    assert process.stdout is not None  # noqa: S101 - it was asked for
+    assert process.stdout is not None  # noqa: S101 - opened with stdout=PIPE
     if write is None:
         return process.stdout.read()
     read = process.stdout.read1  # type: ignore[attr-defined]  # Popen's pipes are BufferedReader
@@ -203,9 +198,9 @@ def _read_all(process: subprocess.Popen[bytes], write: Write | None) -> bytes:
     return b""
 
 
-def _end_of(errors: IO[bytes]) -> str:
-    errors.seek(max(0, errors.seek(0, os.SEEK_END) - _ERRORS_BYTES))
-    return errors.read().decode(errors="replace").strip()
+def _end_of(stderr_file: IO[bytes]) -> str:
+    stderr_file.seek(max(0, stderr_file.seek(0, os.SEEK_END) - _ERRORS_BYTES))
+    return stderr_file.read().decode(errors="replace").strip()
 
 
 def talk_through(
@@ -218,21 +213,22 @@ def talk_through(
     shared: tuple[int, ...] = (),
     environ: Mapping[str, str] | None = None,
 ) -> tuple[int, str]:
-    """Run a program that may ask a person for something; return its status and the end of what it complained of.
+    """Run a program that may prompt the user, and return its exit status and the tail of its stderr.
 
-    - It stays in our session, so that it can ask on the terminal for a passphrase, a PIN or a touch, and ends with us.
-      Complaints that `shows` wants are passed on there.
-    - `stdin` is a file, as `shared` are more of them, or the pieces of one. One thread feeds it and takes what it
-      gives, because reader and writer of a snapshot each belong to one. Memory is a pipe's worth, however much there
-      is.
+    The program stays in this process's session, so that it exits with the session and can prompt on the terminal for a
+    passphrase, PIN or touch. Stderr output for which `should_display` returns True is forwarded to the terminal.
 
-    Raises DeadlinePassed where nothing happens for so long, InputLeft, and what `stdin` or `write` raise.
+    `stdin` is a file descriptor or an iterator of chunks. The calling thread handles both input and output, because
+    snapshot readers and writers must each stay on one thread. Memory use is bounded by the pipe buffers.
+
+    Raises ProgramTimeout if the program is idle for too long, and InputNotConsumed if it succeeds without reading all
+    input. Exceptions from `stdin` and `write` propagate.
     """
-    told = bytearray()
-    is_read = threading.Event()
+    stderr_tail = bytearray()
+    input_consumed = threading.Event()
 
-    def hear(data: bytes) -> None:
-        told[:] = (told + data)[-_ERRORS_BYTES:]
+    def handle_stderr(data: bytes) -> None:
+        stderr_tail[:] = (stderr_tail + data)[-_ERRORS_BYTES:]
         if shows(text := data.decode(errors="replace")):
             tell_person(text)
 
@@ -248,11 +244,11 @@ def talk_through(
         ) as process,
         selectors.DefaultSelector() as selector,
     ):
-        assert process.stdout is not None and process.stderr is not None  # noqa: S101, PT018 - both were asked for
+        assert process.stdout is not None and process.stderr is not None  # noqa: S101, PT018 - both are pipes
         selector.register(process.stdout, selectors.EVENT_READ, _taking(process.stdout, write))
-        selector.register(process.stderr, selectors.EVENT_READ, _taking(process.stderr, hear))
+        selector.register(process.stderr, selectors.EVENT_READ, _taking(process.stderr, handle_stderr))
         if process.stdin is not None and not isinstance(stdin, int):
-            selector.register(process.stdin, selectors.EVENT_WRITE, _feeding(process.stdin, stdin, is_read))
+            selector.register(process.stdin, selectors.EVENT_WRITE, _feeding(process.stdin, stdin, input_consumed))
         try:
             _take_turns(selector, patience_seconds)
             status = process.wait(patience_seconds)
@@ -261,21 +257,21 @@ def talk_through(
             if isinstance(error, subprocess.TimeoutExpired):
                 raise DeadlinePassed from error
             raise
-    if status == 0 and not (isinstance(stdin, int) or is_read.is_set()):
+    if status == 0 and not (isinstance(stdin, int) or input_consumed.is_set()):
         raise InputLeft
-    return status, told.decode(errors="replace")
+    return status, stderr_tail.decode(errors="replace")
 
 
-def _take_turns(selector: selectors.DefaultSelector, patience_seconds: float) -> None:
-    """Let each stream that is ready go a step on, until all have ended."""
+def _take_turns(selector: selectors.DefaultSelector, idle_timeout_seconds: float) -> None:
+    """Transfer one chunk at a time on each ready stream until all streams are closed."""
     while selector.get_map():
-        ready = selector.select(patience_seconds)
+        ready = selector.select(idle_timeout_seconds)
         if not ready:
             raise DeadlinePassed
         for key, _ in ready:
             if not next(key.data, False):
                 selector.unregister(key.fileobj)
-                key.fileobj.close()  # type: ignore[union-attr]  # it is one of the three
+                key.fileobj.close()  # type: ignore[union-attr]  # only file objects are registered
 
 
 def _taking(stream: IO[bytes], write: Write) -> Iterator[bool]:
@@ -284,23 +280,23 @@ def _taking(stream: IO[bytes], write: Write) -> Iterator[bool]:
         yield True
 
 
-def _feeding(stdin: IO[bytes], pieces: Iterator[bytes], is_read: threading.Event) -> Iterator[bool]:
+def _feeding(stdin: IO[bytes], chunks: Iterator[bytes], input_consumed: threading.Event) -> Iterator[bool]:
     os.set_blocking(stdin.fileno(), False)
-    for piece in pieces:
-        rest = memoryview(piece)
-        while rest:
+    for chunk in chunks:
+        remaining = memoryview(chunk)
+        while remaining:
             try:
-                rest = rest[os.write(stdin.fileno(), rest[:_PIECE_BYTES]) :]
+                remaining = remaining[os.write(stdin.fileno(), remaining[:_PIECE_BYTES]) :]
             except BlockingIOError:
                 pass
             except BrokenPipeError:
-                return  # it ended first; its status says why
+                return  # the program exited early, and its status reports the cause
             yield True
-    is_read.set()
+    input_consumed.set()
 
 
 def tell_person(text: str) -> None:
-    """Show something on the terminal, if there is one."""
+    """Write text to stderr if stderr is a terminal."""
     if sys.stderr is not None and sys.stderr.isatty():
         with contextlib.suppress(OSError):
             sys.stderr.write(text)
@@ -310,20 +306,24 @@ def tell_person(text: str) -> None:
 def start_child(
     command: Sequence[str | Path], log: Path, environ: Mapping[str, str] | None = None
 ) -> subprocess.Popen[bytes]:
-    """Start a program that ends with SIGKILL when this interpreter does; the caller ends it and waits for it.
+    """Start a background program that is killed when this process exits. The caller must stop and reap it.
 
-    As `start_detached` otherwise; a missing program shows as exit status 1 and in the log.
+    Output is appended to `log`. A missing program is reported in the log and by exit status 1.
+
+    A small Python launcher sets PR_SET_PDEATHSIG (prctl(2)) and then executes the program, because running code between
+    fork and exec is unsafe with gRPC's threads. Linux sends the signal when the parent *thread* exits, so all children
+    are started from one thread that lives as long as the interpreter.
     """
-    become = [sys.executable, "-I", "-S", "-c", _BECOME, str(os.getpid()), *map(str, command)]
-    return _starter.submit(start_detached, become, log, environ).result()
+    launcher = [sys.executable, "-I", "-S", "-c", _BECOME, str(os.getpid()), *map(str, command)]
+    return _starter.submit(start_detached, launcher, log, environ).result()
 
 
 def start_detached(
     command: Sequence[str], log: Path, environ: Mapping[str, str] | None = None
 ) -> subprocess.Popen[bytes]:
-    """Start a program that may outlive this one, in a session of its own; what it prints is appended to `log`.
+    """Start a program in a new session, so that it can outlive this process, and append its output to `log`.
 
-    `environ` replaces the whole environment. Raises OSError where the program cannot be started.
+    `environ` replaces the entire environment. Raises OSError if the program cannot be started.
     """
     with log.open("ab") as output:
         return subprocess.Popen(
@@ -332,12 +332,12 @@ def start_detached(
             stdout=output,
             stderr=subprocess.STDOUT,
             env=environ,
-            start_new_session=True,  # Ctrl-C on the terminal is for the owner, who then ends its children in order
+            start_new_session=True,  # Ctrl-C must reach only the parent, which stops its children cleanly
         )
 
 
 def log_tail(log: Path, *, lines: int = 20) -> str:
-    """Return the last lines of a log; empty where there is none."""
+    """Return the last lines of a log file, or an empty string if it cannot be read."""
     try:
         with log.open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - _LOG_BYTES))
@@ -347,14 +347,15 @@ def log_tail(log: Path, *, lines: int = 20) -> str:
 
 
 def free_ports(count: int, *, environ: Mapping[str, str] | None = None) -> list[int]:
-    """Return ports on 127.0.0.1 that nothing listens on now, all different, and none a second time
-    while others are left.
+    """Return `count` distinct ports that are currently free on 127.0.0.1.
 
-    So a server of this process that is down finds its ports free when it is started again. Another process may take one
-    before it is used: be ready to ask again. `ETCD_DR_TEST_PORTS`, as in `10240-15871`, is this process' share where
-    several look for ports at once.
+    Ports from earlier calls are reused only as a last resort, so that a stopped server can restart on its old ports.
+    Another process may take a port before it is used, so callers should be prepared to retry. Parallel test processes
+    can set `ETCD_DR_TEST_PORTS` to separate ranges, such as `10240-15871`.
     """
-    first, _, last = (os.environ if environ is None else environ).get("ETCD_DR_TEST_PORTS", "").partition("-")
+    if environ is None:
+        environ = os.environ
+    first, _, last = environ.get("ETCD_DR_TEST_PORTS", "").partition("-")
     ports = range(int(first), int(last) + 1) if last else _PORTS
     candidates = sorted(random.sample(ports, len(ports)), key=_given_ports.__contains__)
     chosen = list(itertools.islice(filter(_is_free, candidates), count))
@@ -376,60 +377,67 @@ def _is_free(port: int) -> bool:
 
 
 def runs_etcd_on(data_dir: str | Path) -> Matches:
-    """Return what recognises an etcd by the data directory on its command line."""
+    """Return a predicate that matches the command line of an etcd process with this data directory."""
     return runs_etcd_with(f"data-dir={data_dir}")
 
 
 def runs_etcd_with(setting: str) -> Matches:
-    """Return what recognises an etcd by one flag on its command line, given as NAME=VALUE."""
+    """Return a predicate that matches the command line of an etcd process with a flag given as NAME=VALUE."""
     name, _, value = setting.partition("=")
-    one_word = {f"--{setting}", f"-{setting}"}
+    joined_forms = {f"--{setting}", f"-{setting}"}
 
     def matches(command: Sequence[str]) -> bool:
         if PurePath(command[0]).name != "etcd":
             return False
-        if one_word.intersection(command):
+        if joined_forms.intersection(command):
             return True
-        return any(flag in (f"--{name}", f"-{name}") and word == value for flag, word in itertools.pairwise(command))
+        return any(
+            flag in (f"--{name}", f"-{name}") and argument == value for flag, argument in itertools.pairwise(command)
+        )
 
     return matches
 
 
 def command_line(pid: int) -> tuple[str, ...]:
-    """Return the arguments of a process, empty when it is gone."""
+    """Return the arguments of a process, or an empty tuple if it has exited."""
     try:
-        file = os.open(f"/proc/{pid}/cmdline", os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(f"/proc/{pid}/cmdline", os.O_RDONLY | os.O_CLOEXEC)
         raw = b""
-        try:  # without a file object it takes a third of the time, and every process is asked again and again
-            while piece := os.read(file, _PIECE_BYTES):
-                raw += piece
+        try:  # os.read is three times as fast as a file object, and all processes are polled repeatedly
+            while chunk := os.read(descriptor, _CMDLINE_READ_BYTES):
+                raw += chunk
         finally:
-            os.close(file)
+            os.close(descriptor)
     except OSError:
         return ()
     return tuple(part.decode(errors="surrogateescape") for part in raw.split(b"\0")[:-1])
 
 
 def find_process(matches: Matches) -> FoundProcess | None:
-    """Return the first process other than this one that matches, None where there is none. The caller closes it."""
+    """Return a handle to the first other process that matches, or None. The caller must close the handle."""
     for pid, command in command_lines():
         if matches(command):
-            found = FoundProcess.open(pid, matches)
-            if found is not None:
-                return found
+            process = FoundProcess.open(pid, matches)
+            if process is not None:
+                return process
     return None
 
 
 def command_lines() -> Iterator[tuple[int, tuple[str, ...]]]:
-    """Yield the ids of all other processes with their arguments."""
-    own = str(os.getpid())
+    """Yield the PID and arguments of every process except this one."""
+    own_pid = str(os.getpid())
     for name in os.listdir("/proc"):  # noqa: PTH208 - names only
-        if name.isdigit() and name != own and (command := command_line(int(name))):
+        if name.isdigit() and name != own_pid and (command := command_line(int(name))):
             yield int(name), command
 
 
 class FoundProcess:
-    """A handle on one process; it has the few methods of subprocess.Popen that are needed."""
+    """A handle for signaling and waiting for a process that may have been started by another program.
+
+    PIDs are reused, so a process is identified by its command line in /proc, never by a saved PID. Signals go through a
+    pidfd (pidfd_open(2), Linux 5.3) that is opened before the final check of the command line. A zombie process counts
+    as exited.
+    """
 
     def __init__(self, pid: int, handle: int) -> None:
         self.pid = pid
@@ -437,7 +445,7 @@ class FoundProcess:
 
     @classmethod
     def open(cls, pid: int, matches: Matches) -> FoundProcess | None:
-        """Return a handle if the process still is what it was found to be."""
+        """Return a handle to the process, or None if it has exited or its command line no longer matches."""
         try:
             handle = pidfd_open(pid)
         except OSError:
@@ -453,36 +461,36 @@ class FoundProcess:
         return not self.wait(0)
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal; no-op when the process is gone."""
+        """Send a signal, unless the process has exited."""
         if self._handle >= 0:
             with contextlib.suppress(ProcessLookupError):
                 pidfd_send_signal(self._handle, number)
 
     def wait(self, seconds: float) -> bool:
-        """Wait until it is gone, at most so long; say whether it is."""
+        """Wait up to `seconds` for the process to exit, and return whether it did."""
         if self._handle < 0:
             return True
-        waiting = select.poll()
-        waiting.register(self._handle, select.POLLIN)
-        return bool(waiting.poll(max(0, int(seconds * 1000))))
+        poller = select.poll()
+        poller.register(self._handle, select.POLLIN)
+        return bool(poller.poll(max(0, int(seconds * 1000))))
 
     def end(self, *, until: float, check: Callable[[], object] = lambda: None) -> bool:
-        """Ask it to end (SIGTERM), insist shortly before `until` (SIGKILL), and say whether it is gone.
+        """Send SIGTERM, escalate to SIGKILL shortly before `until`, and return whether the process exited.
 
-        `until` is a moment of the monotonic clock. `check` is called now and then and may raise to give up waiting.
+        `until` is a `time.monotonic()` value. `check` is called periodically and may raise to stop waiting.
         """
-        self.send_signal(signal.SIGCONT)  # a process that stands still would never see the request
+        self.send_signal(signal.SIGCONT)  # a suspended process cannot handle SIGTERM
         self.send_signal(signal.SIGTERM)
-        reserve = min(2.0, max(0.0, until - time.monotonic()) / 2)
-        while not self.wait(min(0.25, max(0.0, until - reserve - time.monotonic()))):
+        kill_margin_seconds = min(2.0, max(0.0, until - time.monotonic()) / 2)
+        while not self.wait(min(0.25, max(0.0, until - kill_margin_seconds - time.monotonic()))):
             check()
-            if time.monotonic() >= until - reserve:
+            if time.monotonic() >= until - kill_margin_seconds:
                 self.send_signal(signal.SIGKILL)
                 return self.wait(max(0.1, until - time.monotonic()))
         return True
 
     def close(self) -> None:
-        """Close the handle; the process goes on. Safe to call twice."""
+        """Close the handle without stopping the process. Safe to call more than once."""
         if self._handle >= 0:
             os.close(self._handle)
             self._handle = -1
@@ -490,5 +498,5 @@ class FoundProcess:
     def __enter__(self) -> FoundProcess:
         return self
 
-    def __exit__(self, *failure: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.close()

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.connections import parse_endpoint
-from etcd_dr.adapters.this_server import find_server, pages_elsewhere
+from etcd_dr.adapters.local_listeners import pages_elsewhere
+from etcd_dr.adapters.this_server import find_server
 
 
 def write(file: Path, text: str = "") -> None:

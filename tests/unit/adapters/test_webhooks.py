@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.webhooks import PAGERDUTY_URL, Webhook, generic_body, pagerduty_events, slack_body, teams_body
+from etcd_dr.adapters.webhook_payloads import generic_body, pagerduty_events, slack_body, teams_body
+from etcd_dr.adapters.webhooks import PAGERDUTY_URL, Webhook
 from etcd_dr.config.model import NotificationSection
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification

@@ -1,10 +1,10 @@
-"""etcd's gRPC API, spoken to one member at a time, over mutual TLS or plain HTTP.
+"""A client for etcd's gRPC API that connects to one member at a time, with or without TLS.
 
-Stubs are our own (docs/decisions.md, 1).
+The stubs are generated from this project's own .proto files (docs/decisions.md, 1).
 """
 
 import os
 
-# gRPC's C core writes lines of its own to standard error for every failed handshake. Each failure is translated into
-# an error of ours that says more. The variable is read when grpc is loaded, hence here, before any module that does.
+# gRPC's C core logs every failed handshake to stderr, which duplicates etcd-dr's more detailed errors. gRPC reads this
+# variable at import time, so it must be set before any submodule imports grpc.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")

@@ -10,8 +10,9 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from etcd_dr.adapters.etcd.changes import GrpcChangeFeed, MemberHistory
+from etcd_dr.adapters.etcd.changes import GrpcChangeFeed
 from etcd_dr.adapters.etcd.connection import MemberConnection
+from etcd_dr.adapters.etcd.history import MemberHistory
 from etcd_dr.adapters.etcd.proto import kv_pb2, rpc_pb2
 from etcd_dr.errors import EtcdError
 from rows import rows
@@ -59,7 +60,7 @@ class ScriptedConnection:
 
     def __init__(self, *scripts: Sequence[Any]) -> None:
         self.began: list[tuple[int, bool]] = []
-        self.ask: Callable[..., Any] = lambda *_: None
+        self.request: Callable[..., Any] = lambda *_: None
         self.monotonic, self.metadata = lambda: 0.0, lambda _: ()
         self._scripts = iter(scripts)
 
@@ -136,7 +137,7 @@ def test_many_keys_come_page_by_page() -> None:
         begins.append((request.key, request.revision))
         return rpc_pb2.RangeResponse(kvs=[kv_pb2.KeyValue(key=b"/%d" % len(begins))], more=len(begins) < 3)
 
-    member.ask = ask
+    member.request = ask
 
     assert list(member.history().keys()) == [b"/1", b"/2", b"/3"]
     assert begins == [(b"\0", 5), (b"/1\0", 5), (b"/2\0", 5)]
@@ -156,7 +157,7 @@ def test_feed_asks_for_parts_only_until_the_large_answer_is_past() -> None:
     in_parts = [created, answer(5, events=[put(8)], fragment=True), *(one[at] for at in range(8, 12))]
     member = ScriptedConnection([created, one[6], one[7], TooLarge()], in_parts, [created, one[10], one[11]])
     said = {"Range": rpc_pb2.RangeResponse(header=created.header), "Status": rpc_pb2.StatusResponse()}
-    member.ask = lambda call, *_: said[call]
+    member.request = lambda call, *_: said[call]
 
     feed = GrpcChangeFeed(cast("MemberConnection", member), since=None, deadline=1.0)
 

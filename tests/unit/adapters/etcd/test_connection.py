@@ -19,9 +19,10 @@ import grpc
 import pytest
 
 from etcd_dr.adapters.connections import parse_endpoint
-from etcd_dr.adapters.etcd.client import GrpcEtcdMember, Watchdog
+from etcd_dr.adapters.etcd.client import GrpcEtcdMember
 from etcd_dr.adapters.etcd.connection import MAX_MESSAGE_BYTES, Dialler, MemberConnection, open_channel
 from etcd_dr.adapters.etcd.proto import rpc_pb2
+from etcd_dr.adapters.etcd.snapshot_stream import Watchdog
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable, StreamBroken
 from etcd_dr.ports.etcd import SnapshotChunk
 from fakes.balancer import DOWN, Balancer
@@ -150,7 +151,7 @@ def test_connection_that_is_closed_once_it_is_found_ends_with_an_error(monkeypat
     connection = MemberConnection(etcd_section(["http://m1:2379"]), "http://m1:2379", clock=FakeClock())
 
     with pytest.raises(EtcdError) as ended:
-        connection.ask("Status", rpc_pb2.StatusRequest(), HOUR)
+        connection.request("Status", rpc_pb2.StatusRequest(), HOUR)
 
     assert ended.value.context["reason"] == "closed"
 

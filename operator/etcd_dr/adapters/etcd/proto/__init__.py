@@ -1,4 +1,4 @@
-"""Our own declaration of etcd's wire contract, and the stubs generated from it (README.md, docs/decisions.md, 1).
+"""The subset of etcd's API that etcd-dr uses, and its generated stubs (see README.md and docs/decisions.md, 1).
 
-`*.proto` is the source; every `*_pb2*` file is made by `make stubs` and never edited by hand.
+Do not edit the `*_pb2*` files. Edit the .proto files and run `make stubs`.
 """

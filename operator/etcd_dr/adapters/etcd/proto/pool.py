@@ -1,8 +1,8 @@
-"""The descriptor pool that our generated modules register in, instead of protobuf's process-wide one.
+"""A private protobuf descriptor pool for the generated etcd stubs.
 
-Every Python client of etcd registers `etcdserverpb` in the process-wide pool, and a second registration of one name
-with another content ends the import ("duplicate symbol"). Ours are a subset under the same names, which the path of
-a call demands. With a pool of their own they live beside any other client in one process.
+Other Python etcd clients register `etcdserverpb` in the global pool, where a second, different definition fails with
+"duplicate symbol". The stubs must use the same names, because the names determine the gRPC method paths. A private pool
+lets them coexist with other clients in one process.
 """
 
 from __future__ import annotations
@@ -12,6 +12,6 @@ from google.protobuf.descriptor_pool import DescriptorPool
 _POOL = DescriptorPool()
 
 
-def Default() -> DescriptorPool:  # noqa: N802 - the name that generated modules call
-    """Return the private pool."""
+def Default() -> DescriptorPool:  # noqa: N802 - name required by the generated code
+    """Return the private descriptor pool."""
     return _POOL
