@@ -1,3 +1,3 @@
-"""etcd-dr keeps etcd recoverable: proven snapshots, a watch over quorum, a guided recovery."""
+"""Disaster recovery for etcd, with verified snapshots, quorum monitoring and guided recovery."""
 
 __version__ = "0.1.0"

@@ -1,45 +1,21 @@
-"""The one exception tree of etcd-dr.
+"""The exception hierarchy of etcd-dr.
 
-Rules this module keeps:
-- Every error that a user can cause or meet is a subclass of `EtcdDrError`.
-- A class says *what kind*: `code` is a stable slug for programs and alerts, `exit_status` is what the command
-  ends with, `retryable` says whether the same call may go through later without anyone changing anything.
-- An instance says *what happened* (lowercase, no full stop), *to what* (`subject`), and *what to do next*
-  (`next_step`: full sentences, with a command that can be pasted where there is one). Evidence goes in `context`.
-- Secrets and key material never enter any field.
-- Raise the most specific class, `from` the cause. Only `cli`, `web` and `operator` catch `EtcdDrError`, print or exit.
+Every error that a user can encounter derives from `EtcdDrError`. Each class defines these attributes:
 
-`STATUSES` says what an exit status means; `docs/reference/exit-statuses.md` is made from it and from the classes' docstrings.
+- `code` is a stable identifier for scripts and alerts.
+- `exit_status` is the exit status of a command that fails with the error.
+- `retryable` is true if the same call may succeed later without intervention.
 
-    EtcdDrError
-      UsageError                  ConfigError
-        TimeUnknown
-      FileUnreadable              FileExists              LocalStorageFull
-      ToolMissing                 ToolFailed
-      SnapshotNotFound            SnapshotDamaged         ManifestInvalid       ProofFailed
-        SnapshotAmbiguous         UnsupportedFormat         ManifestVersionUnknown
-          RevisionAmbiguous
-      SnapshotNotVouched
-      DecryptionFailed            IdentityMissing         RecipientInvalid
-      EtcdError
-        MemberUnreachable         MemberTimeout           AccessDenied          TlsRefused
-        RevisionUnavailable       StreamBroken            ForeignCluster        NoUsableMember
-        MemberNotAsked
-      StoreError
-        StoreUnreachable          StoreDenied             StoreMisconfigured    StoreFull
-        ObjectMissing             ObjectExists            ObjectLocked
-      NodeError
-        NodeUnreachable           NodeDenied              NodeFault
-      KubernetesError
-        ApiUnreachable            ApiDenied               ResourceMissing       ResourceConflict
-          ApiSlow
-        ResourceInvalid           HistoryExpired          RequestFailed
-      RecoveryError
-        PlanStale                 NothingPossible         VerificationFailed    JournalDamaged
-        RecoveryLocked            RecoveryNotVouched      StepFailed            HandsNeeded
-        OwnerActive
-      NotificationFailed          NotificationRefused
-      Busy                        Cancelled
+Each instance has these attributes, which must never contain secrets or key material:
+
+- `message` describes the failure. It starts in lowercase and has no final period.
+- `subject` identifies the affected resource.
+- `next_step` is a hint in complete sentences, with a command to paste if possible.
+- `context` contains diagnostic details.
+
+Raise the most specific class, and chain the cause with `from`. Only `cli`, `web` and `operator` print errors or exit.
+
+docs/reference/exit-statuses.md lists all error codes. It is generated from `STATUSES` and the class docstrings.
 """
 
 from __future__ import annotations
@@ -169,13 +145,19 @@ class RevisionAmbiguous(SnapshotAmbiguous):
     code = "revision.ambiguous"
 
     def __init__(self, message: str, *, subject: str, ways: Sequence[tuple[str, str]]) -> None:
-        """`ways`: what can be meant, and the option that says so instead of the revision."""
+        """Create the error with a hint that lists the matching restore points.
+
+        Each item in `ways` contains the description of a restore point and the command-line option that selects it.
+        """
         super().__init__(message, subject=subject)
         self._ways = ways
         self.repeat("etcd-dr snapshot fetch --to FILE")
 
     def repeat(self, command: str) -> None:
-        """Set the hint to one variant of `command` for each candidate. `command` must not specify a restore point."""
+        """Set the hint to suggest `command` once for each matching restore point.
+
+        `command` must not already specify a restore point.
+        """
         self.next_step = (
             "This revision occurs more than once in the cluster's history. Select one of the following restore points."
         )
@@ -371,9 +353,9 @@ class ObjectLocked(StoreError):
 
     @property
     def until(self) -> datetime | None:
-        """When the lock ends (`context['locked_until']`); None for a hold, and where the store does not tell."""
-        told = self.context.get("locked_until")
-        return datetime.fromisoformat(told) if isinstance(told, str) else None
+        """The time when the lock expires, or None for a legal hold or if the store did not report a time."""
+        locked_until = self.context.get("locked_until")
+        return datetime.fromisoformat(locked_until) if isinstance(locked_until, str) else None
 
 
 class NodeError(EtcdDrError):
@@ -418,7 +400,7 @@ class ApiUnreachable(KubernetesError):
 
     @property
     def is_gone(self) -> bool:
-        """Whether no request gets an answer; else only this one failed, and others may do better."""
+        """Whether the API server is completely unreachable, as opposed to failing a single request."""
         return "status" not in self.context
 
 
@@ -494,7 +476,7 @@ class NothingPossible(RecoveryError):
     code = "recovery.nothing_possible"
     exit_status = 69
     ways: Sequence[Mapping[str, str]] = ()
-    """What each way back lacks, and the command of each that only needs a word."""
+    """The rejected recovery methods, with the reason and any suggested command, for the JSON error output."""
 
 
 class VerificationFailed(RecoveryError):
@@ -577,7 +559,7 @@ class Cancelled(EtcdDrError):
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """An error as a value, where work goes on without the answer. `code` is the error's own."""
+    """A record of an error that did not stop the overall operation, such as a failed probe of one member."""
 
     code: str
     message: str
@@ -588,7 +570,7 @@ class Failure:
 
     @classmethod
     def of(cls, error: EtcdDrError) -> Failure:
-        """Return the error as a value, without the rest of its context."""
+        """Create a `Failure` from an exception, discarding its subject and most of its context."""
         return cls(
             error.code,
             error.message,
@@ -602,12 +584,12 @@ class Failure:
 
     @property
     def is_refusal(self) -> bool:
-        """Whether something runs there and only we get nothing out of it: a login, a role or a certificate does not fit."""
+        """Whether the service is running but inaccessible because of a credential, role or certificate problem."""
         return self.code in _REFUSALS
 
     @property
     def what_it_does(self) -> str:
-        """A predicate that describes the failure, to follow the name of a member or service."""
+        """A verb phrase such as "is not responding", to follow the name of a member or service in a message."""
         if self.code == TlsRefused.code:
             return "is running, but the TLS handshake failed"
         if self.code in (ConfigError.code, MemberNotAsked.code, EtcdError.code):

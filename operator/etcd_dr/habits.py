@@ -1,7 +1,7 @@
-"""Support for the commands and options that users know from etcdctl, etcdutl, restic, velero, kubectl and talosctl.
+"""Aliases and hints for the commands and options of etcdctl, etcdutl, restic, velero, kubectl and talosctl.
 
-A read-only command of another tool is an alias for the equivalent etcd-dr command. A command that changes data is never
-an alias, because the equivalent could do more than the user expects. It fails with a hint instead.
+Read-only commands from these tools are aliases for the equivalent etcd-dr commands. Commands that change data fail with
+a hint instead, because the etcd-dr equivalent could do more than the user expects.
 """
 
 from __future__ import annotations
@@ -29,13 +29,17 @@ ALIASES: Mapping[str, str] = {
     "config view": "config show",
     **dict.fromkeys(("endpoint status", "etcd members", "etcd status", "get members", "member list"), "members"),
     **dict.fromkeys(("objects get", "objects ls"), "objects list"),
-    **dict.fromkeys(
-        (*_LISTED, *(f"{verb} {what}" for verb in ("get", "list") for what in _SNAPSHOTS)), "snapshot list"
-    ),
+    **dict.fromkeys(_LISTED, "snapshot list"),
+    **{f"get {noun}": "snapshot list" for noun in _SNAPSHOTS},
+    **{f"list {noun}": "snapshot list" for noun in _SNAPSHOTS},
     "snapshot list": "snapshot list",
-    **dict.fromkeys((*_SHOWN, *(f"describe {what}" for what in _SNAPSHOTS)), "snapshot show"),
+    **dict.fromkeys(_SHOWN, "snapshot show"),
+    **{f"describe {noun}": "snapshot show" for noun in _SNAPSHOTS},
 }
-"""The etcd-dr command for each read-only command of another tool. A listing with an ID becomes `snapshot show`."""
+"""Maps the read-only commands of other tools to etcd-dr commands.
+
+If a snapshot ID follows `snapshot list` or one of its aliases, `expand_alias` selects `snapshot show` instead.
+"""
 
 OPTION_ALIASES: Mapping[str, str] = {
     **dict.fromkeys(("--repo", "-r"), "--store"),
@@ -44,7 +48,7 @@ OPTION_ALIASES: Mapping[str, str] = {
     "--cert-file": "--cert",
     "--key-file": "--key",
 }
-"""The etcd-dr option for each equivalent option of restic, etcd and older versions of etcdctl."""
+"""Maps the options of restic, etcd and older versions of etcdctl to the equivalent etcd-dr options."""
 
 OUTPUT_FLAGS = ("--output", "-o", "--write-out", "-w")
 _ENABLED_FLAGS = ("--insecure-skip-tls-verify=true", "--dry-run=true", "--dry-run=client", "--dry-run=server")
@@ -116,7 +120,8 @@ COMMAND_HINTS: Mapping[str, str] = {
     "snapshot check": _VERIFY,
     "snapshot restore": hint(
         _run("To restore the cluster, run:", "restore"),
-        "To restore manually, download the snapshot with `etcd-dr snapshot fetch`, which prints the value for N. Then run:",
+        "To restore manually, download the snapshot with `etcd-dr snapshot fetch`, which prints the value for N. "
+        "Then run:",
         ShellCommand("etcdutl snapshot restore FILE --data-dir NEW-DIRECTORY --bump-revision N --mark-compacted"),
     ),
     "stats": hint(_run("To list the snapshots with their sizes, run:", "snapshot list"), _SHOW),
@@ -127,30 +132,42 @@ COMMAND_HINTS: Mapping[str, str] = {
     ),
     "unlock": _run("Only a recovery takes a lock. To see who holds the lock, run:", "recover status"),
 }
-"""The hint for each command of another tool that is not an alias."""
+"""The hints to print when the user enters a command from another tool that has no alias in etcd-dr."""
 
 
 def expand_alias(args: Sequence[str], *, group: str) -> list[str]:
-    """Return the arguments of a command group with a leading alias replaced. The top-level group is named ""."""
+    """Return `args` with a leading command alias replaced by the equivalent etcd-dr command.
+
+    `group` is the name of the command group that received the arguments, or an empty string for the root.
+    """
     prefix = f"{group} ".lstrip()
     for length in (3, 2, 1):
         command = ALIASES.get(prefix + " ".join(args[:length]))
         if command is None:
             continue
-        # etcdctl's `--cluster` has no value. It queries all members, which etcd-dr always does.
-        rest = [
-            word
-            for word, following in zip(args[length:], [*args[length + 1 :], "-"], strict=False)
-            if word != "--cluster=true" and (word != "--cluster" or not following.startswith("-"))
-        ]
+        rest = _remove_etcdctl_cluster_flag(args[length:])
         if command == "snapshot list" and rest and not rest[0].startswith("-"):
             command = "snapshot show"
         return [*command.removeprefix(prefix).split(), *rest]
     return list(args)
 
 
+def _remove_etcdctl_cluster_flag(args: Sequence[str]) -> list[str]:
+    """Remove etcdctl's boolean `--cluster` flag, but keep etcd-dr's `--cluster NAME` option.
+
+    The etcdctl flag is redundant, because etcd-dr always queries all members.
+    """
+    remaining: list[str] = []
+    for index, arg in enumerate(args):
+        has_value = index + 1 < len(args) and not args[index + 1].startswith("-")
+        is_etcdctl_flag = arg == "--cluster=true" or (arg == "--cluster" and not has_value)
+        if not is_etcdctl_flag:
+            remaining.append(arg)
+    return remaining
+
+
 def raise_if_foreign_command(args: Sequence[str], *, group: str) -> None:
-    """Raise UsageError with a hint if the arguments of a command group start with a command of another tool."""
+    """Raise `UsageError` with a hint if `args` starts with a known command from another tool."""
     for length in (2, 1):
         command = " ".join([group, *args[:length]]).lstrip()
         if command in COMMAND_HINTS:
@@ -159,23 +176,23 @@ def raise_if_foreign_command(args: Sequence[str], *, group: str) -> None:
 
 def expand_option_aliases(args: Sequence[str]) -> list[str]:
     """Return the arguments with option aliases replaced, including kubectl's `-o=json`, `-o wide` and `-o JSON`."""
-    words: list[str] = []
-    for word in args:
-        name, separator, value = word.partition("=")
+    expanded: list[str] = []
+    for arg in args:
+        name, separator, value = arg.partition("=")
         name = OPTION_ALIASES.get(name, name)
         if name in OUTPUT_FLAGS and separator:
-            words += [name, _output_format(value)]
-        elif words and words[-1] in OUTPUT_FLAGS:
-            words.append(_output_format(word))
-        elif word in _ENABLED_FLAGS:
-            words.append(name)
-        elif word == "--insecure-discovery":
-            words.append("--insecure-discovery=true")
+            expanded += [name, _output_format(value)]
+        elif expanded and expanded[-1] in OUTPUT_FLAGS:
+            expanded.append(_output_format(arg))
+        elif arg in _ENABLED_FLAGS:
+            expanded.append(name)
+        elif arg == "--insecure-discovery":
+            expanded.append("--insecure-discovery=true")
         else:
-            words.append(f"{name}{separator}{value}")
-    return words
+            expanded.append(f"{name}{separator}{value}")
+    return expanded
 
 
 def _output_format(value: str) -> str:
-    """Return the format in lowercase. kubectl's `wide` becomes `table`, which already has every column."""
+    """Convert an output format to lowercase, and map kubectl's `wide` to `table`, which shows every column."""
     return "table" if value.lower() == "wide" else value.lower()

@@ -1,11 +1,11 @@
-"""Hints: advice for the user, made of sentences and shell commands.
+"""Functions that build and parse hints, which are advice for the user made of sentences and shell commands.
 
-Build a hint from its parts, and read the parts back with `hint_parts`:
+Build a hint with `hint`, and split it into its parts with `hint_parts`:
 
     hint("Grant s3:PutObject on this prefix, then check the store:", ShellCommand("etcd-dr config check"))
 
-Hints are stored in journals, custom resources and JSON output, where they have to be strings. In that form each part is
-one line, and a command is indented by two spaces. No code searches a sentence for commands.
+Hints are plain strings because they are stored in journals, custom resources and JSON output. Each part is on a
+separate line. Commands are indented by two spaces, and are recognized only by that indentation.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ _COMMAND_INDENT = "  "
 
 
 class ShellCommand:
-    """One complete command line that the user can paste into a shell. Quote the values in it with `shlex.quote`."""
+    """A complete command line that the user can paste into a shell.
+
+    The caller must quote any values with `shlex.quote`.
+    """
 
     __slots__ = ("text",)
 
@@ -23,7 +26,7 @@ class ShellCommand:
 
 
 def hint(*parts: str | ShellCommand | None) -> str:
-    """Return the string form of a hint. A part is a sentence, a command or another hint. Empty parts are omitted."""
+    """Join sentences, commands and other hints into one hint, skipping empty parts."""
     lines: list[str] = []
     for part in parts:
         if isinstance(part, ShellCommand):
@@ -43,11 +46,11 @@ def hint_parts(text: str) -> list[str | ShellCommand]:
 
 
 def truncate_hint(text: str, limit: int) -> str:
-    """Return at most `limit` characters of a hint. A command that does not fit is omitted, not cut."""
-    kept = text[:limit]
-    before, _, last_line = kept.rpartition("\n")
-    is_cut = len(text) > limit and text[limit] != "\n"
-    return before if is_cut and last_line.startswith(_COMMAND_INDENT) else kept
+    """Truncate a hint to at most `limit` characters, omitting any command that does not fit completely."""
+    truncated = text[:limit]
+    complete_lines, _, last_line = truncated.rpartition("\n")
+    is_last_line_partial = len(text) > limit and text[limit] != "\n"
+    return complete_lines if is_last_line_partial and last_line.startswith(_COMMAND_INDENT) else truncated
 
 
 def hint_commands(text: str) -> list[str]:

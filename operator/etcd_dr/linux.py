@@ -1,23 +1,26 @@
-"""Calls of Linux that Python has only if the C library that it was built for had them: conda's Python lacks them all.
+"""Linux system calls that are missing from some Python builds.
 
-They are the same as those of `os` and `signal`, and are theirs where these have them.
+Python exposes these calls only if it was built against a C library that supports them. For example, conda's Python has
+none of them. This module uses the functions from `os` and `signal` if they exist, and otherwise falls back to ctypes.
 """
 
 from __future__ import annotations
 
+import ctypes
 import os
 import signal
 from collections.abc import Callable
 
-_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # asm-generic/unistd.h; the C library has names for them since 2.36
+# System call numbers from asm-generic/unistd.h. glibc has no wrappers for these calls before version 2.36.
+_PIDFD_SEND_SIGNAL = 424
+_PIDFD_OPEN = 434
 
 
 def _call(name: str, *arguments: int | bytes | None) -> int:
-    import ctypes  # noqa: PLC0415 - hardly any Python needs it
-
     function = getattr(ctypes.CDLL(None, use_errno=True), name)
     function.restype = ctypes.c_long
-    result = int(function(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
+    c_arguments = [ctypes.c_long(argument) if isinstance(argument, int) else argument for argument in arguments]
+    result = int(function(*c_arguments))
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
@@ -36,8 +39,8 @@ def _pidfd_open(pid: int) -> int:
     return _call("syscall", _PIDFD_OPEN, pid, 0)
 
 
-def _pidfd_send_signal(pidfd: int, number: int) -> None:
-    _call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+def _pidfd_send_signal(pidfd: int, signal_number: int) -> None:
+    _call("syscall", _PIDFD_SEND_SIGNAL, pidfd, signal_number, None, 0)
 
 
 memfd_create: Callable[[str], int] = getattr(os, "memfd_create", _memfd_create)
