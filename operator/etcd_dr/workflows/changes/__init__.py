@@ -1,1 +1,1 @@
-"""The log of changes: recorded from a watch, stored in segments, read again, and built into a moment."""
+"""Workflows that record, store and read the change log, and use it for point-in-time recovery."""

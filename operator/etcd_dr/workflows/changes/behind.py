@@ -1,9 +1,11 @@
-"""The changes behind a snapshot up to a moment: read several segments at a time, checked, and in the order of their revisions.
+"""Read the changes between a snapshot and a restore point, in revision order.
 
-- Revisions have no holes, so a missing change ends it with an error, and never with less than was asked for.
-- A segment that is gone, damaged, unsigned, foreign or another one's copy is never used. Where replicas recorded the same, or neighbours
-  have grown together, others have the same revisions, and are taken instead.
-- An error names the segment, and up to where the log can be had.
+Segments are downloaded concurrently and verified before use. A segment is unusable if it is missing, damaged, unsigned,
+from another cluster or a renamed copy. In that case, the reader falls back to other segments with the same revisions,
+such as a merged segment or a segment from another replica.
+
+Revisions are consecutive, so a missing change always raises an error instead of producing a partial result. The error
+identifies the segment and the last readable revision.
 """
 
 from __future__ import annotations
@@ -27,9 +29,9 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import UNUSABLE, list_changes, open_payload, read_stored_segment
 
 _AT_ONCE = 16
-"""Segments that are asked for at a time: with 50 ms a request, an hour of them takes a second or two."""
+"""The number of concurrent downloads. At 50 ms per request, an hour of segments takes one or two seconds."""
 _BYTES_AT_ONCE = 8 << 20
-"""The same in bytes. They wait as they are stored, and are opened one by one."""
+"""The limit on the stored size of prefetched segments. Segments are decoded later, one at a time."""
 
 _Found = TypeVar("_Found")
 
@@ -37,50 +39,58 @@ _Found = TypeVar("_Found")
 def read_ahead(
     segments: Iterable[Segment], read: Callable[[Segment], _Found], *, bytes_at_once: int
 ) -> Generator[tuple[Segment, Future[_Found]]]:
-    """Yield the segments in order with what came of reading them, while the next ones are read: so many bytes, or one."""
-    waiting: deque[tuple[Segment, Future[_Found]]] = deque()
-    to_come = deque(segments)
+    """Yield each segment in order with a future for the result of `read`, while prefetching the next segments.
+
+    At most `max_bytes` are prefetched, unless a single segment is larger.
+    """
+    in_flight: deque[tuple[Segment, Future[_Found]]] = deque()
+    remaining = deque(segments)
     with ThreadPoolExecutor(_AT_ONCE, thread_name_prefix="changes") as pool:
         try:
-            while waiting or to_come:
-                while to_come and len(waiting) < _AT_ONCE:
-                    size = sum(segment.size_bytes for segment, _ in waiting) + to_come[0].size_bytes
-                    if waiting and size > bytes_at_once:
+            while in_flight or remaining:
+                while remaining and len(in_flight) < _AT_ONCE:
+                    size = sum(segment.size_bytes for segment, _ in in_flight) + remaining[0].size_bytes
+                    if in_flight and size > bytes_at_once:
                         break
-                    segment = to_come.popleft()
-                    waiting.append((segment, pool.submit(read, segment)))
-                yield waiting.popleft()
+                    segment = remaining.popleft()
+                    in_flight.append((segment, pool.submit(read, segment)))
+                yield in_flight.popleft()
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
 
 
 def read_instead(
-    bad: Segment, archive: Archive, read: Callable[[Segment], _Found], *, after: int
+    unusable: Segment, archive: Archive, read: Callable[[Segment], _Found], *, after: int
 ) -> Iterator[tuple[Segment, _Found]]:
-    """Yield what others have of an unusable segment's revisions behind one, in order, as far as that goes without a hole.
+    """Yield other segments that cover an unusable segment's revisions, each with the result of `read`.
 
-    Neighbours grow together while a log is read: then what was listed is gone, and another one has taken its place.
+    Iteration starts after revision `after` and stops at the first gap. The store is listed again, because the unusable
+    segment may have been merged into a new segment since the last listing.
     """
-    others = [other for other in list_changes(archive, bad.stretch) if other != bad]
-    while after < bad.name.last:
-        fitting = [other for other in others if other.name.first <= after + 1 <= other.name.last]
-        if not fitting:
+    others = [other for other in list_changes(archive, unusable.stretch) if other != unusable]
+    while after < unusable.name.last:
+        candidates = [other for other in others if other.name.first <= after + 1 <= other.name.last]
+        if not candidates:
             return
-        best = max(fitting, key=lambda other: other.name.last)
+        best = max(candidates, key=lambda other: other.name.last)
         others.remove(best)
         with suppress(*UNUSABLE):
-            found = read(best)
+            result = read(best)
             after = best.name.last
-            yield best, found
+            yield best, result
 
 
 class ChangesBehind:
-    """All changes behind the snapshot of a moment, up to there. It can be read once.
+    """A single-use iterable of the changes between a restore point's base snapshot and the restore point.
 
-    `revision` and `at` are those of the last change that came, and at first those of the snapshot; `leases` are the granted seconds of
-    those that the log knows, 0 where one was gone before it was asked about. Changes are refused that are not of the snapshot's
-    `cluster_id`, unless that is None. Reading raises SnapshotDamaged and what else
-    `read_segment` raises, and Cancelled.
+    Iteration raises SnapshotDamaged if changes are missing, Cancelled on cancellation, and the same errors as
+    `read_segment`.
+
+    Attributes:
+    - `revision` and `at` are the revision and time of the last change read. They start at the snapshot's values.
+    - `leases` maps lease IDs to their granted TTLs in seconds. The TTL is 0 if the lease no longer existed when the
+      recorder queried it.
+    - `cluster_id` is the snapshot's cluster ID. Unless it is None, segments from other clusters are rejected.
     """
 
     def __init__(self, moment: Moment, archive: Archive, decoder: Decoder) -> None:
@@ -91,10 +101,11 @@ class ChangesBehind:
         self.at = moment.snapshot.taken_at
         self.leases: dict[int, int] = {}
         self.cluster_id = moment.snapshot.summary.cluster_id
-        self._is_done = self._is_given_up = False
+        self._is_done = False
+        self._is_given_up = False
 
     def give_up(self) -> None:
-        """End the reading soon, from another thread: nobody needs it any more."""
+        """Stop the iteration before the next segment. This may be called from another thread."""
         self._is_given_up = True
 
     def __iter__(self) -> Iterator[Change]:
@@ -102,30 +113,33 @@ class ChangesBehind:
             yield from part
 
     def parts(self) -> Iterator[Changes]:
-        """Yield the changes, by the segment."""
-        for segment, found in read_ahead(self._moment.segments, self._stored, bytes_at_once=_BYTES_AT_ONCE):
+        """Yield the changes one segment at a time."""
+        for segment, download in read_ahead(self._moment.segments, self._stored, bytes_at_once=_BYTES_AT_ONCE):
             self._archive.context.raise_if_cancelled()
             if self._is_done or self._is_given_up:
                 return
             try:
-                read = self._opened(segment, *found.result())
+                record, changes = self._opened(segment, *download.result())
             except UNUSABLE as error:
-                for _, other in read_instead(
-                    segment, self._archive, lambda each: self._opened(each, *self._stored(each)), after=self.revision
-                ):
-                    yield self._part(*other)
-                    # It may have less than the unusable one, and all that is wanted.
-                    end, record = self._moment.revision, other[0]
-                    self._is_done |= record.until >= self._moment.at if end is None else record.last_revision >= end
+                for _, (record, changes) in read_instead(segment, self._archive, self._read, after=self.revision):
+                    yield self._part(record, changes)
+                    # A replacement may be shorter than the unusable segment and still reach the restore point.
+                    if self._moment.revision is None:
+                        self._is_done |= record.until >= self._moment.at
+                    else:
+                        self._is_done |= record.last_revision >= self._moment.revision
                     if self._is_done:
                         break
                 if self.revision < segment.name.last and not self._is_done:
-                    mend = error.next_step if isinstance(error.__cause__, StoreError) else ""
-                    raise self._ends_here(error.message, segment, mend=mend) from error
+                    next_step = error.next_step if isinstance(error.__cause__, StoreError) else ""
+                    raise self._ends_here(error.message, segment, mend=next_step) from error
                 continue
-            if read[0].first_revision > self.revision + 1:
+            if record.first_revision > self.revision + 1:
                 raise self._ends_here(f"revision {self.revision + 1} is missing before this segment", segment)
-            yield self._part(*read)
+            yield self._part(record, changes)
+
+    def _read(self, segment: Segment) -> tuple[SegmentRecord, Changes]:
+        return self._opened(segment, *self._stored(segment))
 
     def _stored(self, segment: Segment) -> tuple[SegmentRecord, bytes]:
         self._archive.context.raise_if_cancelled()
@@ -134,39 +148,41 @@ class ChangesBehind:
     def _opened(self, segment: Segment, record: SegmentRecord, stored: bytes) -> tuple[SegmentRecord, Changes]:
         url = self._archive.store.url(segment.key(self._archive.layout))
         payload = open_payload(record, stored, url, self._decoder, is_examined=True)
-        gc.collect(0)  # a decoder is a cycle with buffers of a MB or two, and Python would keep some fifty of them
+        # Each decoder forms a reference cycle with 1-2 MB of buffers. About 50 would accumulate between automatic
+        # collections.
+        gc.collect(0)
         if self.cluster_id not in (None, record.cluster_id):
-            wrong = (
+            message = (
                 f"the segment was recorded from cluster {record.cluster_id}, but the snapshot is from cluster "
                 f"{self.cluster_id}"
             )
-            raise SnapshotDamaged(wrong, subject=url)
+            raise SnapshotDamaged(message, subject=url)
         try:
-            found = cut(payload, record.first_revision)
+            changes = cut(payload, record.first_revision)
         except Malformed as error:
             raise SnapshotDamaged(f"cannot parse the segment: {error}", subject=url) from error
-        if found.next_revision != record.last_revision + 1:
-            wrong = f"the segment ends at revision {found.next_revision - 1}, expected {segment.name.last}"
-            raise SnapshotDamaged(wrong, subject=url)
-        return record, found
+        if changes.next_revision != record.last_revision + 1:
+            message = f"the segment ends at revision {changes.next_revision - 1}, expected {segment.name.last}"
+            raise SnapshotDamaged(message, subject=url)
+        return record, changes
 
-    def _part(self, record: SegmentRecord, found: Changes) -> Changes:
-        """Return what is behind all that came before, and not behind the moment."""
-        end = self._moment.revision
+    def _part(self, record: SegmentRecord, changes: Changes) -> Changes:
+        """Return a segment's unread changes up to the restore point, and advance the current position past them."""
+        target_revision = self._moment.revision
         at = self._moment.at
-        first = found.count_up_to(self.revision)
-        last = max(first, found.count_by(at) if end is None else found.count_up_to(end))
-        self._is_done = last < len(found)
-        self.leases |= found.leases
-        part = found.part(first, last)
+        first = changes.count_up_to(self.revision)
+        last = max(first, changes.count_by(at) if target_revision is None else changes.count_up_to(target_revision))
+        self._is_done = last < len(changes)
+        self.leases |= changes.leases
+        part = changes.part(first, last)
         if len(part):
             self.revision = int(part.main[-1])
             self.at = part.times[-1][1] if part.times else record.until
         return part
 
-    def _ends_here(self, what: str, segment: Segment, *, mend: str = "") -> SnapshotDamaged:
+    def _ends_here(self, reason: str, segment: Segment, *, mend: str = "") -> SnapshotDamaged:
         return SnapshotDamaged(
-            f"cannot read the change log after revision {self.revision} ({time_document(self.at)}): {what}",
+            f"cannot read the change log after revision {self.revision} ({time_document(self.at)}): {reason}",
             subject=self._archive.store.url(segment.key(self._archive.layout)),
             next_step=hint(
                 mend,

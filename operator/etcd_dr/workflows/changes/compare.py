@@ -1,20 +1,14 @@
-"""Compare the log of changes with each snapshot that is taken, record by record, without a private key.
+"""Verify the change log against each new snapshot, record by record, without a private key.
 
-What a recorder does with it:
+The recorder keeps one `ChangeDigests` per cluster for the lifetime of the process. It calls `reset` when a recording
+starts or resumes, `add_payload` for each finished batch in order, and `record_upload` after each upload.
 
-    digests = ChangeDigests(directory)                  # one for each cluster, as long as the process runs
-    digests.begin(stretch, after=revision)              # a recording begins, or goes on where another replica left it
-    digests.take_in(payload, first_revision)            # each segment, as soon as it is closed, in order
-    digests.stored(after, at=now)                       # the store had everything up to `after`, and has more since `now`
-    digests.begin_anew_behind                           # not None: the log is wrong; begin a new stretch behind this snapshot
+`take_snapshot` (through `SnapshotHooks.changes`) compares the digests with the temporary file that it verifies, and
+writes the result to the manifest. The digests are then discarded, so each record is compared once. The manifest also
+lists upload delays longer than `late_after`, which the change log itself does not show.
 
-`take_snapshot` does the rest (`SnapshotHooks.changes`): it compares the scratch file that its proofs are made on, and says in the
-manifest what was compared. What was compared is then forgotten, so each record is looked at once.
-
-- A change takes 24 bytes, on disk where there are many: MOST_CHANGES at most. What came before these is forgotten, and so not compared.
-- The manifest also says when the store was behind by more than `late_after`: of that, the log shows nothing.
-- What another replica recorded, or this one before it was started anew, is not known here. `ComparedChanges.after` says where
-  comparing began.
+Each digest takes 24 bytes, and only the newest `MAX_CHANGES` are kept. Older changes, and changes recorded by another
+replica or before a restart, are not compared. `ComparedChanges.after` is the revision at which the comparison started.
 """
 
 from __future__ import annotations
@@ -33,21 +27,22 @@ from etcd_dr.domain.protobuf import Malformed
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
-if TYPE_CHECKING:  # numpy is loaded when the first change comes
+if TYPE_CHECKING:  # Defer loading numpy until the first change arrives.
     from etcd_dr.domain.changes.payload import Block
 
 MOST_CHANGES = 20_000_000
-"""480 MB on disk: ten thousand changes a second for half an hour, or a thousand for five hours."""
+"""The digest limit (480 MB on disk). It covers 10,000 changes per second for half an hour, or 1,000 for five hours."""
 IN_MEMORY = 1 << 18
-"""6 MB."""
+"""The number of digests (6 MB) at which they are moved from memory to disk."""
 _MOST_LATE = 50
-"""A store that is slow all the time has enough alerts."""
+"""The number of upload delays to keep. A persistently slow store already triggers other alerts."""
 
 
 class ChangeDigests:
-    """Safe from any thread; what a recorder calls raises nothing.
+    """A thread-safe collection of digests of recorded changes, for comparison with the next snapshot.
 
-    `directory` is where many changes are put, in files without a name; None: where temporary files are.
+    Digests spill to anonymous files in `directory`, which defaults to the system's temporary directory. The methods
+    that the recorder calls never raise.
     """
 
     def __init__(
@@ -72,13 +67,16 @@ class ChangeDigests:
 
     @property
     def begin_anew_behind(self) -> Snapshot | None:
-        """The snapshot that shows the log to be wrong: nothing more of this stretch is of use. `begin` ends it."""
+        """The snapshot that contradicted the change log, or None if there was no mismatch since the last `reset`.
+
+        After a mismatch, the caller must start a new recording from this snapshot.
+        """
         return self._wrong_at
 
     def begin(self, stretch: SnapshotId | None, *, after: int) -> None:
-        """Forget what was taken in. From now on come the changes of this stretch behind a revision, without a hole.
+        """Discard all digests, and expect consecutive changes that follow revision `after`.
 
-        None: of one whose snapshot is still to be found. Nothing is compared until then.
+        Pass None if the recording's base snapshot is not known yet. Nothing is compared in that state.
         """
         with self._mutex:
             self._stretch = stretch
@@ -86,11 +84,11 @@ class ChangeDigests:
             self._forget_all(after)
 
     def take_in(self, payload: bytes, first_revision: int) -> None:
-        """Take in a segment's payload (domain/changes/payload.py), in clear.
+        """Add the digests of an unencrypted segment payload (see `domain/changes/payload.py`).
 
-        Behind a hole, or a payload that does not parse, comparing begins anew.
+        A revision gap or a malformed payload discards all earlier digests.
         """
-        from etcd_dr.domain.changes.payload import Block  # noqa: PLC0415 - see above
+        from etcd_dr.domain.changes.payload import Block  # noqa: PLC0415 - Loads numpy.
 
         try:
             block = Block.of(payload, first_revision)
@@ -106,14 +104,17 @@ class ChangeDigests:
                     self._put_on_disk()
 
     def stored(self, after: datetime, *, at: datetime) -> None:
-        """Take note that the store has what came behind a moment only since another one."""
+        """Record an upload delay if it exceeds `late_after`.
+
+        `after` is the time up to which the store was complete before the upload, and `at` is the time of the upload.
+        """
         if at - after <= self._late_after:
             return
         with self._mutex:
             if self._late and after < self._late[-1].until:
                 last = self._late[-1]
                 after = last.until
-                if at - after <= self._late_after:  # what had waited is stored piece by piece
+                if at - after <= self._late_after:  # A backlog takes several uploads, which count as one delay.
                     self._late[-1] = LateTime(since=last.since, until=max(at, after))
                     return
             self._late = [*self._late, LateTime(since=after, until=at)][-_MOST_LATE:]
@@ -121,19 +122,19 @@ class ChangeDigests:
     def compare(
         self, plain: Path, status: DatabaseStatus, *, stop: Callable[[], object] | None = None
     ) -> ComparedChanges | None:
-        """Return what the log and an intact snapshot file say of the same revisions; None: there are none.
+        """Compare the digests with an intact snapshot file. Return None if they have no revisions in common.
 
-        Raises SnapshotDamaged, FileUnreadable and what `stop` raises.
+        Raises SnapshotDamaged or FileUnreadable if the file cannot be read. Exceptions from `stop` propagate.
         """
         with self._mutex:
-            stretch = self._stretch
+            base_snapshot_id = self._stretch
             after = self._after
             blocks = [*self._on_disk, *self._in_memory]
             up_to = min(self._last, status.current_revision)
             late = tuple(self._late)
-        if stretch is None or up_to < after or (up_to == after < status.current_revision):
+        if base_snapshot_id is None or up_to < after or (up_to == after < status.current_revision):
             return None
-        from etcd_dr.boltdb.examination import later_records  # noqa: PLC0415 - see above
+        from etcd_dr.boltdb.examination import later_records  # noqa: PLC0415 - Loads numpy.
         from etcd_dr.domain.changes.payload import compare  # noqa: PLC0415
 
         compared = compare(
@@ -144,7 +145,7 @@ class ChangeDigests:
             compact_revision=status.compact_revision,
         )
         return ComparedChanges(
-            stretch=str(stretch),
+            stretch=str(base_snapshot_id),
             after=after,
             up_to=up_to,
             records=compared.records,
@@ -154,19 +155,20 @@ class ChangeDigests:
         )
 
     def settle(self, snapshot: Snapshot) -> None:
-        """Take note of a snapshot that was committed: what was compared with it is forgotten, or the whole stretch is wrong."""
+        """Discard the digests that matched a committed snapshot, or mark the recording as invalid after a mismatch."""
         compared = snapshot.summary.changes
         with self._mutex:
             if compared is None:
                 return
-            self._late = [time for time in self._late if time not in compared.late]
+            self._late = [delay for delay in self._late if delay not in compared.late]
             if compared.stretch != str(self._stretch):
                 return
             if not compared.agrees:
                 self._wrong_at = snapshot
                 self._forget_all(self._last)
             elif compared.up_to is not None and snapshot.summary.compact_revision <= compared.up_to:
-                self._forget_up_to(compared.up_to)  # else what the snapshot lacks is explained by a later one
+                # If the snapshot was compacted beyond this revision, the digests are kept for a later comparison.
+                self._forget_up_to(compared.up_to)
 
     def _forget_all(self, after: int) -> None:
         self._after = self._last = after
@@ -179,8 +181,11 @@ class ChangeDigests:
         self._in_memory = [block for block in self._in_memory if block.last > revision]
 
     def _put_on_disk(self) -> None:
-        """Let the system have the memory back. A disk that is full costs the comparison, and not the recording."""
-        from etcd_dr.domain.changes.payload import joined  # noqa: PLC0415 - see above
+        """Move the in-memory digests to a memory-mapped file, so that the OS can reclaim the memory.
+
+        If the disk is full, the digests are discarded, which skips the comparison but does not interrupt recording.
+        """
+        from etcd_dr.domain.changes.payload import joined  # noqa: PLC0415 - Loads numpy.
 
         block = joined(self._in_memory)
         try:

@@ -1,21 +1,16 @@
-"""Read the log of changes: what it covers, from one listing; and single segments, checked and decoded.
+"""List the change log, and download, verify and decode its segments.
 
-- Names that etcd-dr does not give are passed over: they cover nothing.
-- A segment counts when a trusted signer signed its first line, that line is about this object, and the bytes behind it have the
-  digests that it names. What is not so is told, and never used.
+A segment is valid if its header has a trusted signature, the header matches the object name, and the payload matches
+the digests in the header. Invalid segments are reported and never used. Objects with unrecognized names are ignored.
 
-Names say what is covered, and retention, alerts and recoveries go by it, but whoever can write to a store can give any name. So where
-signers are trusted, a name in a listing counts when one of them signed the first line behind it:
-- Only what something rests on is asked about: what another one has too, which counts, is left alone.
-- A line that is signed names the segments that its author had stored before (`SegmentRecord.earlier`), and these need no reading: so a week
-  of a thousand segments costs some thirty small reads. They are spread over the log, and twice as many each time.
-- What was found is remembered for as long as the store is open, and a process that looks again reads some more of those that were only
-  named. One that has changed since is read at once.
-- Where nobody is trusted by name, nothing is read: then all is as it was before there were signatures.
+Retention, alerts and recovery derive the log's coverage from segment names, but anyone with write access to the store
+can create any name. If trusted signers are configured, listings are therefore checked against the signed headers.
+Otherwise, a listing reads no objects.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import MAXYEAR, UTC, datetime
@@ -49,43 +44,49 @@ from etcd_dr.ports.object_store import Decoder, JudgedObject, StoreEntry
 from etcd_dr.workflows.archive import Archive, ParallelReader, ReadRecord, read_beginning
 
 MOST_SEGMENTS = 300_000
-"""Five weeks of segments of ten seconds where none may be deleted. Each takes a KB of memory."""
+"""The listing limit, enough for five weeks of ten-second segments without deletions. Each takes 1 KB of memory."""
 UNUSABLE = (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid, ObjectMissing)
-"""What a segment raises that is to be passed over, where others have its revisions."""
+"""Errors that affect a single segment. Callers can fall back to other segments with the same revisions."""
 _AT_ONCE = 16
 _MOST_REMEMBERED = 50_000
 _UNREAD = JudgedObject(0, datetime.min.replace(tzinfo=UTC), is_signed=False)
 
 
 def read_change_log(archive: Archive) -> ChangeLog:
-    """Return what the log covers. Raises StoreError."""
+    """Return the revision and time ranges that the change log covers. Raises StoreError if the listing fails."""
     return ChangeLog.of(list_changes(archive))
 
 
 def read_log_to_go_on(archive: Archive) -> ChangeLog:
-    """Return the log without what ends at a time that is still to come.
+    """Return the change log without the spans that end in the future.
 
-    Times never run backwards in a recording: what went on there would all carry that time, and no moment of it could be had. Raises
-    StoreError, and SnapshotDamaged where a clock was ahead and nothing was recorded since it was set right.
+    Timestamps never decrease within a recording. Resuming such a span would give all new changes the same future
+    timestamp, which would prevent point-in-time recovery.
+
+    Raises SnapshotDamaged if a clock was ahead and nothing has been recorded since it was corrected. Raises StoreError
+    if the listing fails.
     """
     log = read_change_log(archive)
     now = archive.context.clock.now()
-    ahead = [span for span in log.spans if is_ahead(span.until, now=now, skew=IN_STEP)]
-    others = ChangeLog(tuple(span for span in log.spans if span not in ahead))
-    if ahead and (others.newest is None or others.newest.last < max(span.last for span in ahead)):
+    future_spans = [span for span in log.spans if is_ahead(span.until, now=now, skew=IN_STEP)]
+    resumable = ChangeLog(tuple(span for span in log.spans if span not in future_spans))
+    if future_spans and (resumable.newest is None or resumable.newest.last < max(span.last for span in future_spans)):
         raise SnapshotDamaged(
-            f"the change log ends at {ahead_words(ahead[-1].until, now=now)}",
-            subject=archive.store.url(archive.layout.stretch(ahead[-1].stretch)),
+            f"the change log ends at {ahead_words(future_spans[-1].until, now=now)}",
+            subject=archive.store.url(archive.layout.stretch(future_spans[-1].stretch)),
             next_step=hint("Recording restarts from a new snapshot.", COMPARE_CLOCKS),
         )
-    return others
+    return resumable
 
 
-def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Segment]:
-    """Return all segments that count, or those of one stretch; also what others make superfluous. Raises StoreError."""
+def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -> list[Segment]:
+    """Return all trusted segments, including redundant ones, optionally limited to one recording.
+
+    Raises StoreError if the listing fails or is too large.
+    """
     store = archive.store
     layout = archive.layout
-    folder = layout.changes if stretch is None else layout.stretch(stretch)
+    folder = layout.changes if base_snapshot_id is None else layout.stretch(base_snapshot_id)
     listed = list[tuple[StoreEntry, Segment]]()
     for number, entry in enumerate(store.list(folder)):
         if number == MOST_SEGMENTS:
@@ -98,12 +99,12 @@ def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Se
                 "to this prefix. "
                 "Snapshots are not affected.",
             )
-        begun, _, name = entry.key.removeprefix(layout.changes).partition("/")
+        base_name, _, name = entry.key.removeprefix(layout.changes).partition("/")
         try:
-            segment = Segment(SnapshotId.parse(begun), SegmentName.parse(name), entry.size_bytes)
+            segment = Segment(SnapshotId.parse(base_name), SegmentName.parse(name), entry.size_bytes)
         except ValueError:
             continue
-        if segment.name.until.year < MAXYEAR:  # else no second can be added to it
+        if segment.name.until.year < MAXYEAR:  # Avoid an overflow when a second is added to the time.
             listed.append((entry, segment))
     if not store.signatures.are_asked_for or not listed:
         return [segment for _, segment in listed]
@@ -111,7 +112,15 @@ def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Se
 
 
 class _Judge:
-    """Finds out which names in a listing count."""
+    """Filters segments without a trusted signature out of a listing, using as few reads as possible.
+
+    A segment needs no read if another trusted segment covers its revisions, or if a signed header lists it in
+    `SegmentRecord.earlier`. Headers are sampled evenly across the log, and the sample doubles in each pass. A week of
+    1,000 segments takes about 30 small reads.
+
+    Results are cached while the store is open. Each later listing also reads a few segments that were only trusted
+    indirectly, and immediately rechecks a cached segment that has changed.
+    """
 
     def __init__(self, archive: Archive, listed: Sequence[tuple[StoreEntry, Segment]]) -> None:
         self._archive = archive
@@ -126,55 +135,57 @@ class _Judge:
         self._refusals: list[StoreError] = []
 
     def believed(self) -> list[Segment]:
-        """Return the segments that count, in the order of the listing. Raises StoreError."""
-        at_once = _AT_ONCE
-        while unsure := self._unsure():
-            self._judge(unsure[:: -(-len(unsure) // at_once)])
-            at_once *= 2
+        """Return the trusted segments in listing order. Raises StoreError if the store cannot be read."""
+        sample_size = _AT_ONCE
+        while unverified := self._unsure():
+            stride = (len(unverified) + sample_size - 1) // sample_size
+            self._judge(unverified[::stride])
+            sample_size *= 2
         if self._has_looked_before:
-            only_named = [each for each in self._left - self._good if self._url(each) not in self._known]
-            self._judge(sorted(only_named, key=_newest_first)[:_AT_ONCE])
+            attested_only = [segment for segment in self._left - self._good if self._url(segment) not in self._known]
+            self._judge(sorted(attested_only, key=_newest_first)[:_AT_ONCE])
         if self._refusals and not self._good:
-            raise self._refusals[0]  # it gives back nothing: that is no empty log
+            raise self._refusals[0]  # Do not report an unreadable log as empty.
         return [segment for _, segment in self._listed if segment in self._left]
 
     def _unsure(self) -> list[Segment]:
-        """Return what something rests on and nobody has vouched for yet, the newest first."""
-        superfluous = {covered for covered, _ in covered_segments(self._left)}
-        found = []
-        for segment in self._left - superfluous - self._good:
+        """Return the non-redundant segments that still need a signature check, newest first."""
+        redundant = {covered for covered, _ in covered_segments(self._left)}
+        unverified = []
+        for segment in self._left - redundant - self._good:
             entry = self._entries[segment]
-            before = self._known.get(self._url(segment))
-            is_named = entry.key in self._named
-            if not is_named or (before is not None and not before.is_still(entry.size_bytes, entry.modified_at)):
-                found.append(segment)
-        return sorted(found, key=_newest_first)
+            cached = self._known.get(self._url(segment))
+            is_attested = entry.key in self._named
+            if not is_attested or (cached is not None and not cached.is_still(entry.size_bytes, entry.modified_at)):
+                unverified.append(segment)
+        return sorted(unverified, key=_newest_first)
 
     def _url(self, segment: Segment) -> str:
         return self._archive.store.url(self._entries[segment].key)
 
     def _judge(self, segments: Sequence[Segment]) -> None:
-        for segment, found in zip(segments, self._records.each(self._look, list(segments)), strict=True):
-            if found is None or found.is_signed:
+        for segment, result in zip(segments, self._records.each(self._look, list(segments)), strict=True):
+            if result is None or result.is_signed:
                 self._good.add(segment)
             else:
                 self._left.discard(segment)
-            if found is not None and found is not _UNREAD:
-                self._known[self._url(segment)] = found
+            if result is not None and result is not _UNREAD:
+                self._known[self._url(segment)] = result
                 folder = self._archive.layout.stretch(segment.stretch)
-                self._named.update(f"{folder}{name}" for name in found.names)
+                self._named.update(f"{folder}{name}" for name in result.names)
         for url in list(self._known)[: max(len(self._known) - _MOST_REMEMBERED, 0)]:
             self._known.pop(url, None)
 
     def _look(self, segment: Segment) -> JudgedObject | None:
-        """Return None for one that is gone since it was listed: it has grown together with others, and one of them has the same.
+        """Check a segment's signature. Return None if the segment was deleted after the listing, as in a merge.
 
-        One that the store cannot give (an archive tier, a bad disk) is nobody's for now, and is asked for again.
+        An unreadable segment (for example, in an archive tier or on a bad disk) is treated as unsigned until the next
+        listing retries it.
         """
         entry = self._entries[segment]
-        known = self._known.get(self._url(segment))
-        if known is not None and known.is_still(entry.size_bytes, entry.modified_at):
-            return known
+        cached = self._known.get(self._url(segment))
+        if cached is not None and cached.is_still(entry.size_bytes, entry.modified_at):
+            return cached
         try:
             head = self._records.beginning(entry.key, most_bytes=MAX_HEADER_BYTES + 1)
             names = _checked(self._archive, segment, head).earlier
@@ -197,9 +208,10 @@ def _newest_first(segment: Segment) -> tuple[float, int]:
 
 
 def read_segment(archive: Archive, segment: Segment, *, decoder: Decoder) -> tuple[SegmentRecord, bytes]:
-    """Return the first line of a segment and its payload, in clear.
+    """Return a segment's header and decoded payload.
 
-    Raises as `read_stored_segment`, IdentityMissing, DecryptionFailed, UnsupportedFormat.
+    Raises IdentityMissing, DecryptionFailed or UnsupportedFormat if decoding fails, and the same errors as
+    `read_stored_segment`.
     """
     record, stored = read_stored_segment(archive, segment)
     return record, open_payload(record, stored, archive.store.url(segment.key(archive.layout)), decoder)
@@ -208,28 +220,29 @@ def read_segment(archive: Archive, segment: Segment, *, decoder: Decoder) -> tup
 def open_payload(
     record: SegmentRecord, stored: bytes, url: str, decoder: Decoder, *, is_examined: bool = False
 ) -> bytes:
-    """Return the payload in clear of what `read_stored_segment` returned. Raises as `read_segment`.
+    """Decrypt and decompress a payload returned by `read_stored_segment`. See `read_segment` for the errors.
 
-    `is_examined`: whoever gets it looks at every record, so the digest of the stored bytes will do.
+    A caller that validates every record can set `skip_checksum` and rely on the checksum of the stored bytes.
     """
     size_bytes = record.plain_size_bytes
-    pieces = list[bytes]()
+    chunks = list[bytes]()
     if size_bytes > MAX_PAYLOAD_BYTES:
         raise _damaged(
             url, f"the segment header declares an uncompressed size of {size_bytes} bytes, which exceeds the limit"
         )
-    decoder.decode(iter([stored]), pieces.append, stages=record.stages, subject=url, limit_bytes=size_bytes)
-    payload = b"".join(pieces)
-    pieces.clear()  # the decoder's own objects hold on to it until the garbage collector comes
+    decoder.decode(iter([stored]), chunks.append, stages=record.stages, subject=url, limit_bytes=size_bytes)
+    payload = b"".join(chunks)
+    chunks.clear()  # The decoder references this list until the next garbage collection.
     if not is_examined and _digest(payload) != record.plain_digest:
         raise _damaged(url, f"the decoded segment has checksum {_digest(payload)}, expected {record.plain_digest}")
     return payload
 
 
 def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentRecord, bytes]:
-    """Return the first line of a segment and what is stored behind it, which takes no key.
+    """Download and verify a segment, and return its header and encoded payload. No decryption key is needed.
 
-    Raises SnapshotDamaged, SnapshotNotVouched, ManifestInvalid, StoreError.
+    Raises SnapshotDamaged, SnapshotNotVouched or ManifestInvalid if the segment is invalid, and StoreError if the
+    download fails.
     """
     key = segment.key(archive.layout)
     url = archive.store.url(key)
@@ -244,7 +257,10 @@ def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentReco
 
 
 def read_first_line(archive: Archive, segment: Segment) -> tuple[SegmentRecord, PreviousSegment]:
-    """Return what a segment says of itself, and how the next one names it; no more of it is read. Raises as `read_stored_segment`."""
+    """Download and verify only a segment's header. Return it with the `previous` link for the next segment.
+
+    Raises the same errors as `read_stored_segment`.
+    """
     key = segment.key(archive.layout)
     with _read_alone(archive.store.url(key), but=(ObjectMissing, StoreUnreachable)):
         head = read_beginning(archive.store, key, most_bytes=MAX_HEADER_BYTES + 1)
@@ -254,9 +270,9 @@ def read_first_line(archive: Archive, segment: Segment) -> tuple[SegmentRecord, 
 
 @contextmanager
 def _read_alone(url: str, *, but: tuple[type[StoreError], ...]) -> Iterator[None]:
-    """Raise SnapshotDamaged where the store answers and cannot give this one: it lies in an archive tier, or on a bad disk.
+    """Convert a StoreError for a single object (for example, in an archive tier or on a bad disk) to SnapshotDamaged.
 
-    `but` are errors that stay as they are: they say more, or speak against the whole store.
+    The errors in `passthrough` propagate unchanged, because they are more specific or affect the entire store.
     """
     try:
         yield
@@ -267,7 +283,7 @@ def _read_alone(url: str, *, but: tuple[type[StoreError], ...]) -> Iterator[None
 
 
 def _checked(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
-    """Return what the first line of a segment says, where that is about this one and a trusted signer vouches for it."""
+    """Parse a segment header, and check that it has a trusted signature and matches the object name."""
     line, newline, _ = head.partition(b"\n")
     read = ReadRecord(archive, SegmentRecord, segment.key(archive.layout), line)
     url = archive.store.url(read.key)
@@ -302,14 +318,12 @@ def _checked(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
 
 
 def _digest(body: bytes) -> Digest:
-    import hashlib  # noqa: PLC0415 - a list of snapshots reads names alone
-
     return Digest.of_sha256(hashlib.sha256(body).digest())
 
 
-def _damaged(url: str, what: str) -> SnapshotDamaged:
+def _damaged(url: str, message: str) -> SnapshotDamaged:
     return SnapshotDamaged(
-        what,
+        message,
         subject=url,
         next_step=hint(
             "Specify a time before the damaged segment, or a snapshot taken after it. List the snapshots:",

@@ -1,14 +1,13 @@
-"""Record what a feed of changes yields, in pieces of complete revisions that become segments.
+"""Record changes from an etcd watch in batches of complete revisions, which are later stored as segments.
 
-- It goes on where the log in the store ends, also after a restart or in another replica (`find_recorded_end`). Only the first line of the
-  last segment is read for that, which needs no private key.
-- A follower is read before the leader, which has most to do. Learners serve no watch.
-- One thread takes in what comes, and does nothing else, so that nothing waits in the member. The caller's ends pieces and takes them away,
-  each once it is safe elsewhere, and asks what no event tells: for how long leases were granted, and whether a quiet time was quiet.
-- A piece ends before it is larger than MOST_BYTES. A revision is never cut.
-- Time never runs backwards within a recording, whatever the clock does.
-- What was written before the feed was open had come by then, and carries that moment. Where it was not seen as it came, the piece
-  begins with that moment too: between two pieces there may be time of which only the revisions are known.
+- Recording resumes from the end of the stored log, even after a restart or on another replica. This requires only the
+  last segment's header and no private key.
+- A dedicated thread receives events, so that they do not queue up in the member. The calling thread finishes and
+  flushes batches, queries lease TTLs, and polls the revision to confirm that idle periods had no writes.
+- A batch is finished before it exceeds `MAX_BATCH_BYTES`, but a revision is never split.
+- Timestamps never decrease within a recording, even if the clock is set back.
+- Changes written before the watch was opened get its opening time as their timestamp, and their batch starts at that
+  time. Two batches can therefore have consecutive revisions but a gap in time.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ from etcd_dr.workflows.health.observe_members import observe_members
 
 @dataclass(frozen=True, slots=True)
 class LogEnd:
-    """The end of a stretch in the store. `until`: by when all of it had come."""
+    """The position at which a stored recording can be resumed. All of its changes had been received by `until`."""
 
     stretch: SnapshotId
     end: RecordedEnd
@@ -47,7 +46,7 @@ class LogEnd:
 
 
 def find_recorded_end(archive: Archive, log: ChangeLog) -> LogEnd | None:
-    """Return where the newest stretch ends; None: there is no log. Raises as `read_first_line`."""
+    """Return the end of the newest recording, or None if the log is empty. See `read_segment_header` for the errors."""
     span = log.newest
     if span is None:
         return None
@@ -60,22 +59,31 @@ def find_recorded_end(archive: Archive, log: ChangeLog) -> LogEnd | None:
 MOST_BYTES = 8 << 20
 MOST_IN_MEMORY = 8 * MOST_BYTES
 _SHORTEST = timedelta(seconds=1)
-"""Names of segments have seconds: what is shorter is no time."""
+"""Shorter intervals are ignored, because segment names have a resolution of one second."""
 _MOST_LEASES = 100_000
-"""So many ids are remembered; an API server takes a new lease every ten seconds. One that was forgotten is asked for again."""
+"""The maximum number of cached lease IDs. Evicted leases are queried again.
+
+A Kubernetes API server creates a new lease every ten seconds.
+"""
 
 
 class ChangeRecorder:
-    """Safe from any thread. `end` is where the recording goes on; `since`: by when all before it had come, if that is known."""
+    """Collects watch events into batches. This class is thread-safe.
+
+    `end` is the position to resume from. `since` is the time by which all earlier changes had been received, or None if
+    that time is unknown.
+    """
 
     def __init__(self, end: RecordedEnd, *, since: datetime | None, clock: Clock) -> None:
         self._clock = clock
         self._lock = Lock()
         self._end = end
         self._last = end.revision
-        self._last_events: list[bytes] = []  # of the last revision, unless `_end` knows it
+        self._last_events: list[bytes] = []  # The last revision's events, until `_end` holds their fingerprint.
         self._position: ClusterPosition | None = None
-        self._opened = 0, 0  # up to which revision things were written before the feed was open, and when that was
+        # The cluster's revision and the time when the watch was opened.
+        self._opened_revision = 0
+        self._opened_ms = 0
         self._is_overlapping = False
         self._since = self._known_until = since
         self._first = end.revision + 1
@@ -87,57 +95,58 @@ class ChangeRecorder:
 
     @property
     def end(self) -> RecordedEnd:
-        """What was received last, and of which history it is."""
+        """The last received revision, with the details that identify the cluster's history."""
         with self._lock:
             return self._current_end()
 
     @property
     def etcd_version(self) -> str | None:
-        """That of the member which was read last."""
+        """The etcd version of the most recently watched member, if known."""
         return (self._position.etcd_version or None) if self._position is not None else None
 
     @property
     def known_until(self) -> datetime | None:
-        """By when all that was written has been received."""
+        """The time up to which all writes are known to have been received."""
         return self._known_until
 
     @property
     def is_connected(self) -> bool:
-        """Whether the feed is known to lead on from what was recorded: nothing in between was compacted."""
+        """Whether the watch is confirmed to continue the recording, with no revisions lost to compaction."""
         return self._position is not None and not self._is_overlapping
 
     @property
     def has_changes(self) -> bool:
-        """Whether something was received that nobody has taken away."""
+        """Whether any received changes or finished batches are waiting to be flushed."""
         return self._writer.changes > 0 or bool(self._ended)
 
     @property
     def piece(self) -> Recorded | None:
-        """The oldest piece that has ended; it stays until `drop_piece`."""
+        """The oldest finished batch, or None. The batch stays queued until `drop_batch` is called."""
         return self._ended[0] if self._ended else None
 
     def drop_piece(self) -> None:
-        """Forget it: it is safe elsewhere."""
+        """Remove the oldest finished batch after the caller has saved it."""
         with self._lock:
             self._ended.popleft()
 
     @property
     def is_full(self) -> bool:
-        """Whether so much waits in memory to be taken away that no more should come."""
+        """Whether the finished batches have reached the memory limit."""
         with self._lock:
-            return sum(len(piece.payload) for piece in self._ended) >= MOST_IN_MEMORY
+            return sum(len(batch.payload) for batch in self._ended) >= MOST_IN_MEMORY
 
     def begin(self, position: ClusterPosition, *, at: datetime, overlaps: bool) -> None:
-        """Take note of a feed that was opened `at` this moment. With `overlaps` it begins with the last revision again.
+        """Register a watch that was opened at time `at`. Set `overlaps` if it repeats the last recorded revision.
 
-        Raises RevisionUnavailable with the reason `history` where the cluster's is another one.
+        Raises RevisionUnavailable with reason `history` if the cluster's history does not match the recording.
         """
         with self._lock:
             end = self._current_end()
             at = self._not_before(at)
             if id_text(position.cluster_id) != end.cluster_id:
                 raise _another_history(f"the cluster ID is {position.cluster_id:x}, expected {end.cluster_id}")
-            if position.raft_term < end.raft_term or 0 < position.raft_index < end.raft_index:  # 0: it may not tell
+            # An index of 0 means that the member did not report it.
+            if position.raft_term < end.raft_term or 0 < position.raft_index < end.raft_index:
                 raise _another_history(
                     f"the raft term or index decreased (current index: {position.raft_index}, previous index: "
                     f"{end.raft_index})"
@@ -151,23 +160,24 @@ class ChangeRecorder:
                 self._since = at
             if not has_missed or self._known_until is None:
                 self._known_until = at
-            self._opened = position.revision, _milliseconds(at)
+            self._opened_revision = position.revision
+            self._opened_ms = _milliseconds(at)
             self._position = position
             self._is_overlapping = overlaps
 
     def take_in(self, changes: ReceivedChanges) -> None:
-        """Take in what came. Raises RevisionUnavailable as `begin`."""
+        """Append received changes. Raises RevisionUnavailable if a repeated revision differs from the recording."""
         first, revisions, leases = changes
         with self._lock:
             self._is_overlapping = False
             if first <= self._last:
                 self._compare(revisions[self._last - first])
-                first, revisions = self._last + 1, revisions[self._last - first + 1 :]
+                revisions = revisions[self._last - first + 1 :]
+                first = self._last + 1
             if not revisions:
                 return
             now = self._not_before(self._clock.now())
-            opened, opened_ms = self._opened
-            received = opened_ms if first + len(revisions) - 1 <= opened else _milliseconds(now)
+            received = self._opened_ms if first + len(revisions) - 1 <= self._opened_revision else _milliseconds(now)
             writer = self._writer
             for events in revisions:
                 if writer.changes and writer.size_bytes + sum(map(len, events)) > MOST_BYTES:
@@ -182,21 +192,21 @@ class ChangeRecorder:
                 self._leases |= leases
 
     def note_position(self, position: ClusterPosition, *, asked_at: datetime) -> None:
-        """Take note of how far the cluster had come when it was asked: where we have it all, the time until then was quiet."""
+        """Record the cluster's position. If it has no newer revision, the recording is complete up to `queried_at`."""
         with self._lock:
             self._position = position
             if position.revision <= self._last:
                 self._known_until = self._not_before(asked_at)
-                # The revision that the feed began with is compacted itself, and nothing came behind it.
+                # The overlapping revision may never arrive if it was compacted, but no later revision was missed.
                 self._is_overlapping = False
 
     def next_lease(self) -> int | None:
-        """Return the id of a lease of which nothing is known yet, once."""
+        """Remove and return the ID of a lease whose TTL is unknown, or return None if there is no such lease."""
         with self._lock:
             return self._unknown_leases.pop() if self._unknown_leases else None
 
     def ask_again(self, lease_id: int) -> None:
-        """Return it once more: nothing answered."""
+        """Queue a lease again after its TTL query failed."""
         with self._lock:
             self._unknown_leases.add(lease_id)
 
@@ -205,7 +215,7 @@ class ChangeRecorder:
             self._granted[lease_id] = granted_seconds
 
     def end_piece(self) -> None:
-        """End what was taken in so far. A quiet time gives a piece without revisions; no time at all gives none."""
+        """Finish the current batch. Without changes, this produces an empty batch if at least a second has passed."""
         with self._lock:
             if self._known_until is None or self._since is None:
                 return
@@ -234,45 +244,47 @@ class ChangeRecorder:
                 last_change=end.last_change,
             )
         )
-        self._since, self._first, self._writer = until, self._last + 1, PayloadWriter()
+        self._since = until
+        self._first = self._last + 1
+        self._writer = PayloadWriter()
         self._granted = {}
         if len(self._leases) > _MOST_LEASES:
             self._leases.clear()
 
     def _current_end(self) -> RecordedEnd:
-        known = self._end
+        previous = self._end
         position = self._position
         if self._last_events:
             last_change = last_change_of(self._last_events)
             self._last_events = []
         else:
-            last_change = known.last_change
+            last_change = previous.last_change
         self._end = RecordedEnd(
             self._last,
-            known.cluster_id,
-            raft_term=position.raft_term if position else known.raft_term,
-            raft_index=max(position.raft_index, known.raft_index) if position else known.raft_index,
+            previous.cluster_id,
+            raft_term=position.raft_term if position else previous.raft_term,
+            raft_index=max(position.raft_index, previous.raft_index) if position else previous.raft_index,
             last_change=last_change,
         )
         return self._end
 
     def _compare(self, events: list[bytes]) -> None:
-        known = self._current_end().last_change
-        found = last_change_of(events)
-        if known is not None and found is not None and known != found:
+        expected = self._current_end().last_change
+        actual = last_change_of(events)
+        if expected is not None and actual is not None and expected != actual:
             raise _another_history(f"revision {self._last} has different content")
 
-    def _not_before(self, moment: datetime) -> datetime:
-        return moment if self._known_until is None else max(moment, self._known_until)
+    def _not_before(self, timestamp: datetime) -> datetime:
+        return timestamp if self._known_until is None else max(timestamp, self._known_until)
 
 
-def _milliseconds(moment: datetime) -> int:
-    return int(moment.astimezone(UTC).timestamp() * 1000)
+def _milliseconds(timestamp: datetime) -> int:
+    return int(timestamp.astimezone(UTC).timestamp() * 1000)
 
 
-def _another_history(what: str) -> RevisionUnavailable:
+def _another_history(reason: str) -> RevisionUnavailable:
     return RevisionUnavailable(
-        f"the cluster's history does not match the change log: {what}",
+        f"the cluster's history does not match the change log: {reason}",
         next_step="The cluster was restored. Recording restarts from a new snapshot.",
         context={"reason": "history"},
     )
@@ -285,34 +297,37 @@ _MOST_SILENT = 3
 
 
 def choose_source(connector: EtcdConnector, *, deadline: float, but: str = "") -> str:
-    """Return the endpoint of the member to read from; `but` is the one that failed last, and comes last.
+    """Return the endpoint of the member to watch.
 
-    Raises NoUsableMember.
+    Followers are preferred because the leader has the highest load. Learners do not serve watches, and
+    `failed_endpoint` is used only as a last resort. Raises NoUsableMember if no member is suitable.
     """
     with observe_members(connector, deadline=deadline) as live:
         choice = choose_member(live.members, quorum_revision=live.quorum_revision)
-    fit = [each.observed for each in choice.candidates if each.observed.role is not Role.LEARNER]
-    refused = [each.observed for each in choice.refused]
+    usable = [candidate.observed for candidate in choice.candidates if candidate.observed.role is not Role.LEARNER]
+    rejected = [candidate.observed for candidate in choice.refused]
     if (
-        refused
-        and all(each.failure is not None and each.failure.code == AccessDenied.code for each in refused)
-        and not fit
+        rejected
+        and all(candidate.failure is not None and candidate.failure.code == AccessDenied.code for candidate in rejected)
+        and not usable
     ):
-        fit = refused  # a user that may read all keys and not the status: the feed itself asks for a quorum
-    elif not fit or not choice.has_quorum:
-        reasons = "; ".join(f"{each.observed.label}: {each.reason}" for each in choice.refused)
+        # The user may have permission to read all keys but not the status. The feed checks for quorum itself.
+        usable = rejected
+    elif not usable or not choice.has_quorum:
+        reasons = "; ".join(f"{candidate.observed.label}: {candidate.reason}" for candidate in choice.refused)
         raise NoUsableMember(
             f"cannot start a watch on any member ({reasons or 'no quorum responded'})",
             next_step=hint("Check the health of the members:", ShellCommand("etcd-dr health")),
         )
-    return min(fit, key=lambda observed: observed.endpoint == but).endpoint
+    return min(usable, key=lambda observed: observed.endpoint == but).endpoint
 
 
 @dataclass(frozen=True, slots=True)
 class FeedReader:
-    """Reads feeds into a recorder. `put` gets each piece, and raises LocalStorageFull where there is no room for it.
+    """Reads a change feed into a recorder and passes each finished batch to `on_batch`.
 
-    `goes_on` is asked every second; `wake` is set to let it be asked at once.
+    `on_batch` raises LocalStorageFull if there is no disk space. `should_continue` is polled every second, or
+    immediately when `wake` is set.
     """
 
     recorder: ChangeRecorder
@@ -323,22 +338,25 @@ class FeedReader:
     wake: Event
 
     def read(self, feed: ChangeFeed) -> None:
-        """Read until `goes_on` says no. Raises what ended the feed."""
-        with self._receiving(feed) as ended:
-            self._end_pieces(feed, ended)
+        """Read the feed until `should_continue` returns False. Errors from the feed propagate."""
+        with self._receiving(feed) as receiver_stopped:
+            self._end_pieces(feed, receiver_stopped)
         self.recorder.end_piece()
         self.hand_over()
 
     def hand_over(self) -> None:
-        """Hand over the pieces that have ended."""
-        while (piece := self.recorder.piece) is not None:
-            self.put(piece)
+        """Pass all finished batches to `on_batch`."""
+        while (batch := self.recorder.piece) is not None:
+            self.put(batch)
             self.recorder.drop_piece()
 
     @contextmanager
     def _receiving(self, feed: ChangeFeed) -> Iterator[Event]:
-        """Receive in another thread; what is lent is set when that ended. Raises its error when this is left."""
-        ended = Event()
+        """Receive changes in a background thread, and yield an event that is set when the thread stops.
+
+        An error in the thread is re-raised when the context exits.
+        """
+        receiver_stopped = Event()
         errors = list[Exception]()
 
         def receive() -> None:
@@ -347,17 +365,18 @@ class FeedReader:
                     self.recorder.take_in(changes)
                     if self.recorder.piece is not None:
                         self.wake.set()
-                        if self.recorder.is_full:  # the disk is too slow: the member still has what comes next
+                        # The disk cannot keep up. The remaining changes can be read from the member later.
+                        if self.recorder.is_full:
                             feed.cancel()
-            except Exception as error:  # noqa: BLE001 - raised again below
+            except Exception as error:  # noqa: BLE001 - Re-raised below.
                 errors.append(error)
-            ended.set()
+            receiver_stopped.set()
             self.wake.set()
 
         thread = Thread(target=receive, name="changes", daemon=True)
         thread.start()
         try:
-            yield ended
+            yield receiver_stopped
         finally:
             feed.cancel()
             thread.join()
@@ -366,31 +385,36 @@ class FeedReader:
             self.hand_over()
             raise errors[0]
 
-    def _end_pieces(self, feed: ChangeFeed, ended: Event) -> None:
+    def _end_pieces(self, feed: ChangeFeed, receiver_stopped: Event) -> None:
         now = self.clock.monotonic
-        asked_at, ended_at = now(), None  # the first piece ends soon, also where nothing is written
-        silent = 0
-        while self.goes_on() and not ended.is_set():
+        queried_at = now()
+        batch_finished_at = None  # Finish the first batch early, even if the cluster is idle.
+        failed_polls = 0
+        while self.goes_on() and not receiver_stopped.is_set():
             self.wake.wait(_LOOK_SECONDS)
             self.wake.clear()
             self._ask_for_leases(feed)
-            if now() - asked_at >= self.interval.total_seconds():
-                asked_at = now()
-                moment = self.clock.now()
+            if now() - queried_at >= self.interval.total_seconds():
+                queried_at = now()
+                timestamp = self.clock.now()
                 try:
-                    self.recorder.note_position(feed.position(deadline=_DEADLINE_SECONDS), asked_at=moment)
-                    silent = 0
-                except EtcdError:  # an election, or a busy member: the feed itself tells when it is more
-                    silent += 1
-                    if silent >= _MOST_SILENT:
+                    self.recorder.note_position(feed.position(deadline=_DEADLINE_SECONDS), asked_at=timestamp)
+                    failed_polls = 0
+                except EtcdError:  # Tolerate an election or a busy member. The feed reports more serious failures.
+                    failed_polls += 1
+                    if failed_polls >= _MOST_SILENT:
                         raise
-                if self.recorder.has_changes or ended_at is None or now() - ended_at >= IDLE_MARK.total_seconds():
+                if (
+                    self.recorder.has_changes
+                    or batch_finished_at is None
+                    or now() - batch_finished_at >= IDLE_MARK.total_seconds()
+                ):
                     self.recorder.end_piece()
-                    ended_at = now()
+                    batch_finished_at = now()
             self.hand_over()
 
     def _ask_for_leases(self, feed: ChangeFeed) -> None:
-        """Ask for how long new leases were granted; where there are very many, some come with a later piece."""
+        """Query the TTLs of new leases within a time budget. Any remaining leases are recorded in a later batch."""
         until = self.clock.monotonic() + _LEASES_SECONDS
         while self.clock.monotonic() < until and (lease_id := self.recorder.next_lease()) is not None:
             try:

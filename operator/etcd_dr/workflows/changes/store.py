@@ -1,25 +1,11 @@
-"""Bring recorded changes into the store, let neighbours there grow together, and remove what is no longer needed.
+"""Upload recorded changes to the store as change log segments.
 
-**One segment** (`store_segment`): its first line, signed, and the payload behind it, compressed and encrypted.
-- One object, put if absent. Where it is there already, an answer was lost or another replica was faster: both are right. Where nobody
-  signed that one whom we know, and we do sign, a stranger has guessed its name, and ours takes its place.
-- A long segment names those that this process stored before, and a short one the last few: so a listing is judged with few reads
-  (`read`), and the lines of short ones stay short.
-- The segment is in memory: whoever records closes one before it grows large (docs/concepts/point-in-time-recovery.md).
+A segment is one object that consists of a signed header line and a compressed, encrypted payload. Segments are built in
+memory, so the recorder limits their size (see docs/concepts/point-in-time-recovery.md).
 
-**A recording** (`StretchWriter`) waits on disk until it is in the store.
-- Pieces are appended to a scratch file, and stay in it until it is one segment: a *run*, as long as `GROWS_FOR` or as large as
-  `GROWS_TO_BYTES`. What could not be stored meanwhile is stored as few segments.
-- Where the log knows revisions and not their times, a new run begins: what grows together has come without a pause.
-- Each segment names the one before it. One that replaces others names what came before the first of them.
-- A segment that the store refuses to delete stays: it says the same as the larger one.
-- Where a scratch file does not give back what was put into it, nothing more of this recording is stored (`is_lost`): etcd has it still.
-
-**Removal** (`prune_changes`), after retention has removed the snapshots:
-1. What is planned was decided from one listing (`domain/changes/retention.py`). Snapshots say what is old, and not this clock.
-2. Of what another segment has too, nothing goes until that one was read, and is signed and whole. No key is needed for it.
-3. Delete, the oldest first. Where one is locked, the younger ones of its stretch are, too: they wait for the next time. Any other
-   refusal ends it, and is reported once.
+Each header links to the previous segment. It also lists earlier segments that the same process stored, which lets
+`workflows/changes/read.py` verify a listing with few reads. Segments that cover a short interval list only the last
+few, to keep their headers small.
 """
 
 from __future__ import annotations
@@ -29,7 +15,7 @@ import secrets
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from itertools import chain
 from threading import Lock
@@ -58,17 +44,24 @@ from etcd_dr.ports.object_store import Encoder
 from etcd_dr.workflows.archive import Archive, read_beginning
 from etcd_dr.workflows.changes.read import UNUSABLE, read_stored_segment
 
-_MOST_NAMED, _FEW = 144, 8
-"""A day of segments of ten minutes."""
+_MOST_NAMED = 144  # One day of ten-minute segments.
+_FEW = 8
 _LONG = timedelta(minutes=5)
 _SALT = 103
-"""A field of the payload that no reader looks at. Else the digest of its clear text, which stands in the first line, would show whoever
-guesses a password that was written alone that it is right."""
+"""The number of a payload field that holds random bytes and is ignored by readers.
+
+The header contains the digest of the unencrypted payload. Without a salt, an attacker could use that digest to confirm
+a guessed password if the password were the only change in the segment.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """Complete revisions as they were recorded, and who sent them. `since` and `until` are aware; `raft_…` as SegmentRecord."""
+    """A batch of complete revisions, with details of the member that sent them.
+
+    `first` and `last` are revision numbers, and `since` and `until` are timezone-aware. See `SegmentRecord` for the
+    other metadata fields.
+    """
 
     first: int
     last: int
@@ -85,69 +78,87 @@ class Recorded:
 
 
 def store_segment(
-    archive: Archive, stretch: SnapshotId, recorded: Recorded, *, encoder: Encoder, previous: PreviousSegment | None
+    archive: Archive,
+    base_snapshot_id: SnapshotId,
+    batch: Recorded,
+    *,
+    encoder: Encoder,
+    previous: PreviousSegment | None,
 ) -> tuple[Segment, PreviousSegment]:
-    """Store a segment, and return it with what the next one names as `previous`.
+    """Upload a batch as one segment. Return the segment and the link to pass as `previous` for the next segment.
 
-    Raises StoreError, and what signing and encrypting raise.
+    The object may already exist because a response was lost or another replica was faster. It is kept, unless this
+    process signs its segments and the object is not signed with a known key. In that case, a third party has guessed
+    the object name, so the object is overwritten.
+
+    Raises StoreError if the upload fails. Signing and encryption errors propagate.
     """
-    name = SegmentName(recorded.first, recorded.last, recorded.since, recorded.until)
-    payload = encoded_field(_SALT, secrets.token_bytes(16)) + recorded.payload if recorded.changes else recorded.payload
-    ours = previous.ours if previous is not None else ()
-    pieces: list[bytes] = []
-    encoder.encode(iter([payload]), pieces.append)
-    stored = b"".join(pieces)
+    name = SegmentName(batch.first, batch.last, batch.since, batch.until)
+    payload = encoded_field(_SALT, secrets.token_bytes(16)) + batch.payload if batch.changes else batch.payload
+    earlier_names = previous.ours if previous is not None else ()
+    chunks: list[bytes] = []
+    encoder.encode(iter([payload]), chunks.append)
+    stored = b"".join(chunks)
+    max_names = _MOST_NAMED if batch.until - batch.since > _LONG else _FEW
+
     record = SegmentRecord(
         cluster=archive.cluster,
-        stretch=str(stretch),
-        first_revision=recorded.first,
-        last_revision=recorded.last,
+        stretch=str(base_snapshot_id),
+        first_revision=batch.first,
+        last_revision=batch.last,
         plain_digest=Digest.of_sha256(hashlib.sha256(payload).digest()),
         plain_size_bytes=len(payload),
         stored_digest=Digest.of_sha256(hashlib.sha256(stored).digest()),
         stored_size_bytes=len(stored),
         stages=encoder.stages,
         previous=previous,
-        earlier=ours[-(_MOST_NAMED if recorded.until - recorded.since > _LONG else _FEW) :],
+        earlier=earlier_names[-max_names:],
         tool_version=__version__,
-        **{
-            each.name: getattr(recorded, each.name)
-            for each in fields(recorded)
-            if each.name in SegmentRecord.__annotations__
-        },
+        since=batch.since,
+        until=batch.until,
+        changes=batch.changes,
+        cluster_id=batch.cluster_id,
+        member_id=batch.member_id,
+        etcd_version=batch.etcd_version,
+        raft_term=batch.raft_term,
+        raft_index=batch.raft_index,
+        last_change=batch.last_change,
     )
-    segment = Segment(stretch, name, len(stored))
+
+    segment = Segment(base_snapshot_id, name, len(stored))
     store = archive.store
     key = segment.key(archive.layout)
     signatures = store.signatures
     place = archive.layout.place(key)
-    line = signatures.sign(canonical_json(record), place=place)
-    body = line + b"\n" + stored
+    header = signatures.sign(canonical_json(record), place=place)
+    body = header + b"\n" + stored
     try:
         store.put(key, body, if_absent=True)
     except ObjectExists:
-        there = b""
-        with suppress(ObjectMissing):  # it is gone again, because it has grown together with others
-            there = read_beginning(store, key, most_bytes=MAX_HEADER_BYTES).partition(b"\n")[0]
-        if not signatures.own_key or (there and signatures.known_key(SignedRecord.of(there), place=place)):
-            line = there or line
+        existing_header = b""
+        with suppress(ObjectMissing):  # The segment may have been merged and deleted in the meantime.
+            existing_header = read_beginning(store, key, most_bytes=MAX_HEADER_BYTES).partition(b"\n")[0]
+        if not signatures.own_key or (
+            existing_header and signatures.known_key(SignedRecord.of(existing_header), place=place)
+        ):
+            header = existing_header or header
         else:
             store.put(key, body, if_absent=False)
-    following = PreviousSegment(
-        name=str(name), digest=SignedRecord.of(line).digest, ours=(*ours[1 - _MOST_NAMED :], str(name))
+    link = PreviousSegment(
+        name=str(name), digest=SignedRecord.of(header).digest, ours=(*earlier_names[1 - _MOST_NAMED :], str(name))
     )
-    return replace(segment, size_bytes=len(body)), following
+    return replace(segment, size_bytes=len(body)), link
 
 
 GROWS_FOR = timedelta(minutes=10)
 GROWS_TO_BYTES = 16 << 20
 GROWS_FROM = 4
-"""Fewer neighbours are large already, and are left as they are."""
+"""A group with fewer segments is not merged, because its segments are already large."""
 
 
 @dataclass(slots=True)
 class _Piece:
-    """`facts` are without their payload, which is in the run's file."""
+    """A batch's metadata and the location of its payload in the group's temporary file."""
 
     facts: Recorded
     offset: int
@@ -156,6 +167,8 @@ class _Piece:
 
 @dataclass(slots=True, eq=False)
 class _Run:
+    """Consecutive batches that share a temporary file and can be merged into one segment."""
+
     file: ScratchFile
     lent: ExitStack
     previous: PreviousSegment | None = None
@@ -166,12 +179,12 @@ class _Run:
 
     @property
     def size_bytes(self) -> int:
-        return sum(piece.size_bytes for piece in self.pieces)
+        return sum(buffered.size_bytes for buffered in self.pieces)
 
 
 @dataclass(frozen=True, slots=True)
 class StoredChanges:
-    """What one call has put into the store. `changes` 0 where it replaces what was there."""
+    """The result of one upload. `changes` counts only new events, so it is 0 if the upload only merged segments."""
 
     facts: Recorded
     segment: Segment
@@ -179,9 +192,16 @@ class StoredChanges:
 
 
 class StretchWriter:
-    """One unbroken recording on its way into the store. `add` belongs to one thread, `store_next` to another one.
+    """Buffers one continuous recording on disk and uploads it as segments.
 
-    `stretch` None: the snapshot that it begins behind is still to be found, and nothing can be stored before.
+    Batches are grouped in temporary files, up to `MAX_MERGED_DURATION` or `MAX_MERGED_BYTES` per group. All pending
+    batches of a group are uploaded together. When the group is complete, its segments are replaced with one merged
+    segment, which links to the predecessor of the first replaced segment.
+
+    Nothing is uploaded while `base_snapshot_id` is None. If a temporary file cannot be read back, `is_lost` is set and
+    uploads stop. The changes can then be read from etcd again.
+
+    One thread calls `add`, and another thread calls `store_next`.
     """
 
     def __init__(
@@ -192,111 +212,113 @@ class StretchWriter:
         self._previous = previous
         self._lock = Lock()
         self._runs: deque[_Run] = deque()
-        self.is_ended = self.is_lost = False
+        self.is_ended = False
+        self.is_lost = False
         self.last = 0
-        """The last revision that was added."""
 
     @property
     def waiting_bytes(self) -> int:
-        """How much is not in the store yet."""
+        """The total size of the batches that have not been uploaded yet."""
         with self._lock:
-            return sum(piece.size_bytes for run in self._runs for piece in run.pieces[run.stored :])
+            return sum(buffered.size_bytes for group in self._runs for buffered in group.pieces[group.stored :])
 
     @property
     def first(self) -> Recorded | None:
-        """The first piece that is still here, without its payload."""
+        """The oldest buffered batch without its payload, or None if the buffer is empty."""
         with self._lock:
-            return next((piece.facts for run in self._runs for piece in run.pieces), None)
+            return next((buffered.facts for group in self._runs for buffered in group.pieces), None)
 
     @property
     def is_done(self) -> bool:
-        """Whether nothing more comes, and nothing is left to be stored."""
+        """Whether the recording has finished and has nothing left to upload."""
         with self._lock:
             return self.is_ended and (self.is_lost or not self._runs)
 
     def add(self, recorded: Recorded) -> None:
-        """Append a piece. Raises LocalStorageFull: then nothing of it was added."""
-        run = self._run_for(recorded)
+        """Append a batch to the buffer. If the disk is full, raises LocalStorageFull and does not add the batch."""
+        group = self._run_for(recorded)
         try:
-            run.file.append(recorded.payload)
+            group.file.append(recorded.payload)
         except EtcdDrError:
-            run.is_whole = True  # a part of the piece may be in the file, and nothing can come behind it
-            if not run.pieces:
-                self._drop(run)
+            group.is_whole = True  # The file may contain a partial write, so do not append to it again.
+            if not group.pieces:
+                self._drop(group)
             raise
         with self._lock:
-            run.pieces.append(_Piece(replace(recorded, payload=b""), run.size_bytes, len(recorded.payload)))
+            group.pieces.append(_Piece(replace(recorded, payload=b""), group.size_bytes, len(recorded.payload)))
             self.last = recorded.last
 
     def begin(self, stretch: SnapshotId, *, previous: PreviousSegment | None) -> None:
-        """Say what it goes behind, where that was not known."""
+        """Set the snapshot that the recording starts from, if it was unknown when the writer was created."""
         with self._lock:
             self._previous = previous
             self.stretch = stretch
 
     def end(self) -> None:
-        """Say that nothing more comes."""
+        """Mark the recording as finished. No more batches will be added."""
         with self._lock:
             self.is_ended = True
             if self._runs:
                 self._runs[-1].is_whole = True
 
     def close(self, *, unless_begun: bool = False) -> bool:
-        """Forget what is left, on disk as well. Belongs to the thread that stores.
+        """Discard all buffered batches and their temporary files. Return whether the writer was closed.
 
-        `unless_begun`: from the thread that adds. False: it is known by now what it goes behind, and its files may be read just now.
+        This is normally called by the uploading thread. The thread that calls `add` must pass `only_without_base`,
+        which leaves the writer open if the base snapshot is known, because an upload may be reading the files.
         """
         with self._lock:
             if unless_begun and self.stretch is not None:
                 return False
             self.is_ended = True
-            runs = list(self._runs)
+            groups = list(self._runs)
             self._runs = deque()
-        for run in runs:
-            run.lent.close()
+        for group in groups:
+            group.lent.close()
         return True
 
     def store_next(self, archive: Archive, encoder: Encoder, *, grows: bool = True) -> StoredChanges | None:
-        """Store what waits, at most one run of it; None: there is nothing to do. Raises as `store_segment`, and FileUnreadable.
+        """Upload the pending batches of the oldest group. Return None if there is nothing to upload.
 
-        `grows` False: there is no time to let neighbours grow together.
+        Pass `merge=False` to skip merging when time is short. Raises FileUnreadable if the temporary file cannot be
+        read, and the same errors as `store_segment`.
         """
         if self.stretch is None or self.is_lost:
             return None
         with self._lock:
-            run = self._runs[0] if self._runs else None
-            pieces = list(run.pieces) if run else []
-            is_whole = run is not None and run.is_whole
-        if run is None:
+            group = self._runs[0] if self._runs else None
+            batches = list(group.pieces) if group else []
+            is_complete = group is not None and group.is_whole
+        if group is None:
             return None
-        waiting = pieces[run.stored :]
-        if not waiting and not is_whole:
+        pending = batches[group.stored :]
+        if not pending and not is_complete:
             return None
-        if not run.stored:
-            run.previous = self._previous
-        if grows and is_whole and len(run.segments) + bool(waiting) >= GROWS_FROM:
-            stored = self._store(run, pieces, archive, encoder, previous=run.previous)
-            with suppress(StoreError):  # what may not be deleted stays, and says the same
-                for segment in run.segments:
+        if not group.stored:
+            group.previous = self._previous
+        if grows and is_complete and len(group.segments) + bool(pending) >= GROWS_FROM:
+            stored = self._store(group, batches, archive, encoder, previous=group.previous)
+            with suppress(StoreError):  # Leftover segments are harmless, because they duplicate the merged segment.
+                for segment in group.segments:
                     if str(segment.name) != str(stored.segment.name):
                         archive.store.delete(segment.key(archive.layout))
-        elif waiting:
-            stored = self._store(run, waiting, archive, encoder, previous=self._previous)
-            run.segments.append(stored.segment)
+        elif pending:
+            stored = self._store(group, pending, archive, encoder, previous=self._previous)
+            group.segments.append(stored.segment)
         else:
-            self._drop(run)
+            self._drop(group)
             return self.store_next(archive, encoder, grows=grows)
-        stored = replace(stored, changes=sum(piece.facts.changes for piece in waiting))
+        stored = replace(stored, changes=sum(buffered.facts.changes for buffered in pending))
         with self._lock:
-            run.stored = len(pieces)
-        if is_whole:
-            self._drop(run)
+            group.stored = len(batches)
+        if is_complete:
+            self._drop(group)
         return stored
 
     def _store(
         self,
-        run: _Run,
-        pieces: Sequence[_Piece],
+        group: _Run,
+        batches: Sequence[_Piece],
         archive: Archive,
         encoder: Encoder,
         *,
@@ -304,14 +326,14 @@ class StretchWriter:
     ) -> StoredChanges:
         if self.stretch is None:
             raise AssertionError("store_next requires a base snapshot")
-        first = pieces[0]
-        last = pieces[-1]
+        first = batches[0]
+        last = batches[-1]
         joined = replace(
             last.facts,
             first=first.facts.first,
             since=first.facts.since,
-            changes=sum(piece.facts.changes for piece in pieces),
-            payload=self._read(run.file, first.offset, last.offset + last.size_bytes - first.offset),
+            changes=sum(buffered.facts.changes for buffered in batches),
+            payload=self._read(group.file, first.offset, last.offset + last.size_bytes - first.offset),
         )
         segment, self._previous = store_segment(archive, self.stretch, joined, encoder=encoder, previous=previous)
         return StoredChanges(replace(joined, payload=b""), segment, 0)
@@ -334,33 +356,33 @@ class StretchWriter:
             )
         return payload
 
-    def _run_for(self, recorded: Recorded) -> _Run:
+    def _run_for(self, batch: Recorded) -> _Run:
         with self._lock:
-            run = self._runs[-1] if self._runs else None
-            if run is not None and not run.is_whole:
-                first = run.pieces[0].facts
-                last = run.pieces[-1].facts
-                is_large = run.size_bytes + len(recorded.payload) > GROWS_TO_BYTES
-                # Where time passed of which nothing is known, their names have to show it.
-                if recorded.until - first.since < GROWS_FOR and not is_large and recorded.since == last.until:
-                    return run
-                run.is_whole = True
-        lent = ExitStack()
-        made = _Run(lent.enter_context(self._scratch.create(expected_bytes=GROWS_TO_BYTES)), lent)
+            group = self._runs[-1] if self._runs else None
+            if group is not None and not group.is_whole:
+                first = group.pieces[0].facts
+                last = group.pieces[-1].facts
+                is_large = group.size_bytes + len(batch.payload) > GROWS_TO_BYTES
+                # Never merge across a gap in time, because the segment names must show the gap.
+                if batch.until - first.since < GROWS_FOR and not is_large and batch.since == last.until:
+                    return group
+                group.is_whole = True
+        cleanup = ExitStack()
+        new_group = _Run(cleanup.enter_context(self._scratch.create(expected_bytes=GROWS_TO_BYTES)), cleanup)
         with self._lock:
-            self._runs.append(made)
-        return made
+            self._runs.append(new_group)
+        return new_group
 
-    def _drop(self, run: _Run) -> None:
+    def _drop(self, group: _Run) -> None:
         with self._lock:
-            if run in self._runs:
-                self._runs.remove(run)
-        run.lent.close()
+            if group in self._runs:
+                self._runs.remove(group)
+        group.lent.close()
 
 
 @dataclass(frozen=True, slots=True)
 class PrunedChanges:
-    """What was removed of the log. `failure` is the first refusal that was no lock."""
+    """The result of pruning the change log. `failure` is the first store error not caused by an object lock."""
 
     removed: tuple[SegmentRemoval, ...] = ()
     failure: StoreError | None = None
@@ -371,29 +393,37 @@ class PrunedChanges:
 
 
 def doubtful_names(catalogue: Catalogue) -> Collection[str]:
-    """Return the names of what may be a snapshot that the log needs, and is not known well enough here."""
-    unread = {each.name for each in catalogue.unreadable} | {each.name for each in catalogue.uncommitted}
+    """Return the names of unreadable, uncommitted, hidden and unsigned snapshots. The change log may depend on them."""
+    unreadable = {entry.name for entry in catalogue.unreadable} | {entry.name for entry in catalogue.uncommitted}
     hidden = {snapshot.snapshot_id for snapshot in catalogue.hidden}
-    return unread | hidden | {each.summary.id for each in catalogue.unsigned}
+    return unreadable | hidden | {snapshot.summary.id for snapshot in catalogue.unsigned}
 
 
 def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:
-    """Remove what was `planned` of the segments that are `listed`, and of the others those that larger ones make superfluous.
+    """Delete the `planned` segments, and any other `listed` segments that a merged segment makes redundant.
 
-    Raises StoreError when the store cannot be reached or read, and Cancelled.
+    Call this after retention has deleted snapshots. `domain/changes/retention.py` computes the plan from one listing,
+    and measures age by snapshot times instead of the local clock.
+
+    Segments are deleted oldest first. If a segment is locked, the newer segments of its recording are also locked and
+    are left for the next run. Any other rejected deletion stops the pruning and is reported in the result.
+
+    Raises StoreError if the store cannot be reached or read, and Cancelled on cancellation.
     """
-    going = {segment for removal in planned for segment in removal.segments}
+    planned_segments = {segment for removal in planned for segment in removal.segments}
     removed = []
     failure = None
-    # One after the other: whether copies are locked shows when the first ones should be gone.
-    for removal in chain(planned, _sound_copies(archive, [each for each in listed if each not in going])):
-        gone, failure = _remove(archive, removal)
-        if gone:
-            removed.append(replace(removal, segments=gone))
+    # Iterate lazily. The generator detects locks by checking whether its previous removal took effect.
+    for removal in chain(
+        planned, _sound_copies(archive, [segment for segment in listed if segment not in planned_segments])
+    ):
+        deleted, failure = _remove(archive, removal)
+        if deleted:
+            removed.append(replace(removal, segments=deleted))
             archive.emit(
                 "changes.pruned",
                 stretch=str(removal.stretch),
-                segments=len(gone),
+                segments=len(deleted),
                 bytes=removed[-1].size_bytes,
                 reason=removal.reason,
             )
@@ -403,29 +433,30 @@ def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: S
 
 
 def _sound_copies(archive: Archive, listed: Sequence[Segment]) -> Iterator[SegmentRemoval]:
-    """Yield the segments that larger ones make superfluous, each time after the larger one was read.
+    """Yield a removal for each set of segments that a merged segment covers.
 
-    Where nothing of them goes, they are locked, and so are the others of that stretch: no more is read there.
+    The merged segment's signature and checksum are verified first, which needs no decryption key. If the first segment
+    of a removal still exists afterward, it is assumed to be locked, and the rest of that recording is skipped.
     """
     covered: dict[Segment, list[Segment]] = {}
-    for segment, whole in covered_segments(listed):
-        covered.setdefault(whole, []).append(segment)
+    for segment, merged in covered_segments(listed):
+        covered.setdefault(merged, []).append(segment)
     locked: set[SnapshotId] = set()
-    for whole, segments in covered.items():
-        if whole.stretch in locked:
+    for merged, segments in covered.items():
+        if merged.stretch in locked:
             continue
         try:
-            read_stored_segment(archive, whole)
+            read_stored_segment(archive, merged)
         except UNUSABLE:
             continue
-        yield SegmentRemoval(whole.stretch, tuple(segments), "merged into a larger segment")
+        yield SegmentRemoval(merged.stretch, tuple(segments), "merged into a larger segment")
         if archive.size_of(segments[0].key(archive.layout)) is not None:
-            locked.add(whole.stretch)
+            locked.add(merged.stretch)
 
 
 def _remove(archive: Archive, removal: SegmentRemoval) -> tuple[tuple[Segment, ...], StoreError | None]:
-    """Delete segments in order until one is locked; return those that are gone, and another refusal that ended it."""
-    gone: list[Segment] = []
+    """Delete segments in order until a deletion fails. Return the deleted segments and any error other than a lock."""
+    deleted: list[Segment] = []
     for segment in removal.segments:
         archive.context.raise_if_cancelled()
         try:
@@ -435,6 +466,6 @@ def _remove(archive: Archive, removal: SegmentRemoval) -> tuple[tuple[Segment, .
         except StoreUnreachable:
             raise
         except StoreError as error:
-            return tuple(gone), error
-        gone.append(segment)
-    return tuple(gone), None
+            return tuple(deleted), error
+        deleted.append(segment)
+    return tuple(deleted), None

@@ -1,1 +1,1 @@
-"""Every member is asked side by side; an answer that fails is a value, and no error."""
+"""Workflows that probe etcd members concurrently. Failed probes are returned as results instead of raised."""

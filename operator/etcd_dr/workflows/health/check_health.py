@@ -1,11 +1,10 @@
-"""Health rounds: observe, compare with earlier rounds, judge, and report it once.
+"""Run rounds of health checks and log the results.
 
-- Each round emits one canonical event `health.checked`. Findings are events of their own only when they appear
-  (`health.raised`) and when they are gone (`health.cleared`), so that a log does not repeat itself.
-- For the same reason a round has the level of its severity only where it found something else than the round before
-  it; one that finds the same again is logged at info.
-- A single look makes a second round where the first one found what only two can tell.
-- Earlier rounds are kept for rules that look back: dense lately, sparse long ago, never more than about 80.
+Each round observes the cluster, evaluates the health rules and emits one `health.checked` event. To avoid repetition,
+the event is logged at the report's severity only if the findings have changed, and otherwise at info level. Individual
+findings are logged when they appear (`health.raised`) and when they are resolved (`health.cleared`).
+
+About 80 earlier observations at most are kept for rules that analyze trends. Older observations are downsampled.
 """
 
 from __future__ import annotations
@@ -15,7 +14,6 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Protocol
 
-from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.findings.evaluation import report_on, wants_second_look
 from etcd_dr.domain.health.findings.rule import ClusterRound
@@ -35,11 +33,13 @@ _LEVELS: Mapping[Severity, Level] = {
 }
 
 SECOND_LOOK_AFTER_SECONDS = 3.0
-"""From the beginning of the first: long enough for an election, and for two writes to a disk that is
-critically slow."""
+"""The time from the start of the first round to the second round.
+
+It is long enough for a leader election, or for two writes to a critically slow disk.
+"""
 LONGEST_FIRST_LOOK_SECONDS = 4.0
-"""After a longer one, a second look could outlast the ten seconds or so that monitoring gives a check."""
-# (age up to, one observation per). Each width divides the next, so that what survives once survives again.
+"""A slower first round is not repeated, because monitoring systems typically time out a check after ten seconds."""
+# Pairs of (maximum age, sampling interval). Each interval divides the next, so that downsampling is stable.
 _SLOTS = (
     (timedelta(minutes=10), timedelta(seconds=30)),
     (timedelta(hours=1), timedelta(minutes=2)),
@@ -48,24 +48,24 @@ _SLOTS = (
 
 
 def until_second_look(first_seconds: float) -> float:
-    """Return how long to wait after a first look that took so long."""
+    """Return the seconds to wait before the second round, given the duration of the first."""
     return max(0.0, SECOND_LOOK_AFTER_SECONDS - first_seconds)
 
 
 def remember(history: Sequence[Observation], newest: Observation) -> tuple[Observation, ...]:
-    """Return the history with `newest` added, oldest first, thinned by age.
+    """Return the history with `newest` appended, oldest first and downsampled by age.
 
-    The newest and the one before it always stay. What seems to come from the future (the clock was set back) is
-    dropped, because its age means nothing.
+    The last two observations are always kept. Observations dated after `newest` are dropped, because the clock was set
+    back and their age is unknown.
     """
     now = newest.taken_at
-    earlier = [o for o in history if o.taken_at <= now]
-    kept: dict[tuple[int, int], Observation] = {}
+    earlier = [observation for observation in history if observation.taken_at <= now]
+    by_bucket: dict[tuple[int, int], Observation] = {}
     for observation in earlier[:-1]:
-        slot = _slot(observation.taken_at, now)
-        if slot is not None:
-            kept.setdefault(slot, observation)
-    return (*kept.values(), *earlier[-1:], newest.for_history())
+        bucket = _slot(observation.taken_at, now)
+        if bucket is not None:
+            by_bucket.setdefault(bucket, observation)
+    return (*by_bucket.values(), *earlier[-1:], newest.for_history())
 
 
 def _slot(taken_at: datetime, now: datetime) -> tuple[int, int] | None:
@@ -76,7 +76,7 @@ def _slot(taken_at: datetime, now: datetime) -> tuple[int, int] | None:
 
 
 class Observer(Protocol):
-    """Makes the observations of one cluster: workflows/health/observe_cluster.py, or one that has no members to ask."""
+    """A source of observations of one cluster, such as `ClusterObserver` or a stub for a cluster without endpoints."""
 
     @property
     def clock(self) -> Clock: ...
@@ -86,11 +86,11 @@ class Observer(Protocol):
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class HealthWatch:
-    """Checks one cluster again and again; one round at a time.
+    """Runs repeated health checks on one cluster. Rounds must not run concurrently.
 
-    Peer ports are looked at once in `peers_every`, because a visit that a member does not like ends up in its log;
-    between the looks the last certificates are carried along. `platform` chooses the commands of next steps.
-    `pods` reads the StatefulSet, where the members run in one.
+    Peer ports are probed only once per `peer_probe_interval`, because etcd logs each rejected connection. The rounds in
+    between reuse the last peer certificates. `platform` selects the commands shown in hints. `pods` is set if the
+    members run in a StatefulSet.
     """
 
     cluster: str
@@ -101,35 +101,35 @@ class HealthWatch:
     platform: str = ""
     pods: PodsObserver | None = None
     last_round: ClusterRound | None = field(default=None, init=False)
-    """What the last report was made from, without earlier rounds; None before the first one."""
+    """The inputs of the last report, without the history, or None before the first round."""
     _history: tuple[Observation, ...] = field(default=(), init=False)
     _peers: tuple[PeerCertificate, ...] = field(default=(), init=False)
     _peers_at: datetime | None = field(default=None, init=False)
     _raised: dict[tuple[str, str | None, str], Finding] = field(default_factory=dict, init=False)
 
     def round(self, snapshots: SnapshotFacts | None = None) -> HealthReport:
-        """Return the report of a new round. `snapshots`: what the store says, None where it was not asked."""
-        pods = self.pods.begin() if self.pods is not None else None
+        """Run one round of checks and return its report. `snapshots` is None if the store was not queried."""
+        wait_for_pods = self.pods.begin() if self.pods is not None else None
         observation = self._observe()
-        seen = ClusterRound(
+        cluster_round = ClusterRound(
             observation,
             history=self._history,
             thresholds=self.thresholds,
             snapshots=snapshots,
             platform=self.platform,
-            pods=pods() if pods is not None else NOT_ASKED,
+            pods=wait_for_pods() if wait_for_pods is not None else NOT_ASKED,
         )
-        report = report_on(seen, cluster=self.cluster)
-        self.last_round = replace(seen, history=())
+        report = report_on(cluster_round, cluster=self.cluster)
+        self.last_round = replace(cluster_round, history=())
         self._history = remember(self._history, observation)
         self._log(report)
         return report
 
     def look(self, snapshots: SnapshotFacts | None = None, *, pause: Pause) -> HealthReport:
-        """Return the report of a single look; it is that of a second round where the first one's findings ask for one.
+        """Run a one-off health check, with a second round if the first round's findings need confirmation.
 
-        Counters and histograms count from the start of a process, and much of what an election or a restart brings is
-        over in seconds: only two rounds tell. Raises Cancelled as `pause` does.
+        Counters and histograms are cumulative, and the effects of an election or restart often disappear within
+        seconds, so some rules need two samples. Raises Cancelled if `pause` is interrupted.
         """
         report = self.round(snapshots)
         if not (wants_second_look(report.findings) and report.seconds <= LONGEST_FIRST_LOOK_SECONDS):
@@ -148,21 +148,31 @@ class HealthWatch:
         return observation
 
     def _log(self, report: HealthReport) -> None:
-        now = {finding.identity: finding for finding in report.findings}
-        is_new = {i: f.severity for i, f in now.items()} != {i: f.severity for i, f in self._raised.items()}
-        for identity, finding in now.items():
-            known = self._raised.get(identity)
-            if known is None or known.severity is not finding.severity:
+        findings = {finding.identity: finding for finding in report.findings}
+        severities = {identity: finding.severity for identity, finding in findings.items()}
+        has_changed = severities != {identity: finding.severity for identity, finding in self._raised.items()}
+        for identity, finding in findings.items():
+            previous = self._raised.get(identity)
+            if previous is None or previous.severity is not finding.severity:
                 self._emit("health.raised", finding)
         for identity, finding in self._raised.items():
-            if identity not in now:
+            if identity not in findings:
                 self._emit("health.cleared", finding)
-        self._raised = now
-        self.events.emit("health.checked", level=_LEVELS[report.severity] if is_new else "info", **report.log_fields())
+        self._raised = findings
+        self.events.emit(
+            "health.checked", level=_LEVELS[report.severity] if has_changed else "info", **report.log_fields()
+        )
 
     def _emit(self, event: str, finding: Finding) -> None:
         is_cleared = event == "health.cleared"
         level = "info" if is_cleared else _LEVELS[finding.severity]
-        fields = chosen_document(finding, "code severity member summary")
-        next_step = "" if is_cleared else finding.next_step
-        self.events.emit(event, level=level, cluster=self.cluster, **fields, next_step=next_step)
+        self.events.emit(
+            event,
+            level=level,
+            cluster=self.cluster,
+            code=finding.code,
+            severity=finding.severity.value,
+            member=finding.member,
+            summary=finding.summary,
+            next_step="" if is_cleared else finding.next_step,
+        )

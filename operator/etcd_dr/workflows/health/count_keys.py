@@ -1,11 +1,11 @@
-"""Count the keys of a cluster.
+"""Count the keys in an etcd cluster.
 
-One member is asked, a follower before the leader: a count walks the index, and writes wait meanwhile.
+Counting scans the member's index and blocks its writes, so only one member is queried, preferably a follower.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -17,14 +17,17 @@ from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
 
 _MOST_ASKED = 3
-_MOST_PREFIXES = 20  # an etcd with more first words of keys serves something else, too
+_MOST_PREFIXES = 20  # An etcd cluster with more top-level prefixes also holds non-Kubernetes data.
 _COUNTING_ORDER = (MemberRole.FOLLOWER, MemberRole.VOTER, MemberRole.LEADER)
 
 
 @dataclass(slots=True)
 class KeyCounter:
-    """Counts one cluster's live keys. `deadline` is seconds for each call; events, and keys under
-    `ignored`, are not in `counted`."""
+    """Counts a cluster's live keys.
+
+    `deadline` is the timeout per request, in seconds. `KeyReading.counted` excludes Kubernetes events and keys under
+    the `ignored` prefixes.
+    """
 
     connector: EtcdConnector
     clock: Clock
@@ -33,50 +36,59 @@ class KeyCounter:
     _events_below: frozenset[bytes] | None = None
 
     def count(self, report: HealthReport | None = None, *, looks_for_events: bool = False) -> KeyReading:
-        """Return a reading; `report` says who follows and who answers.
+        """Count the keys on one member, using `report` to prefer a reachable follower.
 
-        `looks_for_events`: find out below which prefixes there are Kubernetes clusters, as at the first time.
-        Raises AccessDenied where the role may not read all keys, else the last member's EtcdError.
+        Kubernetes event prefixes are discovered on the first call and whenever `refresh_event_prefixes` is set. Raises
+        AccessDenied if the role cannot read all keys, or the last EtcdError if all attempts fail.
         """
-        rows = {row.endpoint: row for row in report.members if row.endpoint} if report is not None else {}
-        order = sorted(self.connector.endpoints, key=lambda endpoint: _rank(rows.get(endpoint)))[:_MOST_ASKED]
-        for endpoint in order:
+        health_by_endpoint = (
+            {health.endpoint: health for health in report.members if health.endpoint} if report is not None else {}
+        )
+        endpoints = sorted(self.connector.endpoints, key=lambda endpoint: _rank(health_by_endpoint.get(endpoint)))[
+            :_MOST_ASKED
+        ]
+        for endpoint in endpoints:
             try:
-                return self._count_at(endpoint, rows.get(endpoint), looks_for_events=looks_for_events)
+                return self._count_at(endpoint, health_by_endpoint.get(endpoint), looks_for_events=looks_for_events)
             except EtcdError as error:
-                if isinstance(error, AccessDenied) or endpoint == order[-1]:
+                if isinstance(error, AccessDenied) or endpoint == endpoints[-1]:
                     raise
         raise AssertionError("the connector must have at least one endpoint")
 
-    def _count_at(self, endpoint: str, row: MemberHealth | None, *, looks_for_events: bool) -> KeyReading:
+    def _count_at(self, endpoint: str, health: MemberHealth | None, *, looks_for_events: bool) -> KeyReading:
         with closing(self.connector.connect(endpoint)) as member:
-            below = self._events_below
-            if below is None or looks_for_events:
-                below = self._events_below = frozenset(self._find_events(member)) | (below or frozenset())
-            begun = self.clock.monotonic()
+            event_prefixes = self._events_below
+            if event_prefixes is None or looks_for_events:
+                event_prefixes = self._events_below = frozenset(self._find_events(member)) | (
+                    event_prefixes or frozenset()
+                )
+            started = self.clock.monotonic()
             at = self.clock.now()
-            whole = member.count_keys(deadline=self.deadline)
-            events, ignored = (
-                sum(member.count_keys(prefix=prefix, deadline=self.deadline).keys for prefix in prefixes)
-                for prefixes in (below, {each.encode() for each in self.ignored} - below)
-            )
+            total = member.count_keys(deadline=self.deadline)
+            events = self._count_prefixes(member, event_prefixes)
+            ignored = self._count_prefixes(member, {prefix.encode() for prefix in self.ignored} - event_prefixes)
         return KeyReading(
             at=at,
-            keys=whole.keys,
-            counted=max(whole.keys - events - ignored, 0),
-            revision=whole.revision,
-            raft_term=whole.raft_term,
-            cluster_id=whole.cluster_id,
+            keys=total.keys,
+            counted=max(total.keys - events - ignored, 0),
+            revision=total.revision,
+            raft_term=total.raft_term,
+            cluster_id=total.cluster_id,
             endpoint=endpoint,
-            seconds=self.clock.monotonic() - begun,
-            applied_index=row.raft_applied_index if row is not None else None,
+            seconds=self.clock.monotonic() - started,
+            applied_index=health.raft_applied_index if health is not None else None,
             events=events,
-            events_below=below,
+            events_below=event_prefixes,
         )
 
+    def _count_prefixes(self, member: EtcdMember, prefixes: Iterable[bytes]) -> int:
+        return sum(member.count_keys(prefix=prefix, deadline=self.deadline).keys for prefix in prefixes)
+
     def _find_events(self, member: EtcdMember) -> Iterator[bytes]:
-        """Yield below what the clusters of an etcd keep their events, by the first key of each: any
-        prefix may have one."""
+        """Yield the event key prefix of each Kubernetes cluster that is stored in etcd.
+
+        A cluster can use any prefix, so this inspects the first key under each prefix.
+        """
         since = b""
         for _ in range(_MOST_PREFIXES):
             key = member.first_key(since=since, deadline=self.deadline)
@@ -86,12 +98,12 @@ class KeyCounter:
             if folder is not None:
                 yield folder
             end = len(folder) - len(b"/events/") if folder is not None else key.find(b"/", 1)
-            since = key[:end] + b"0" if end > 0 else key + b"\0"  # "0" comes right behind "/"
+            since = key[:end] + b"0" if end > 0 else key + b"\0"  # "0" follows "/" in ASCII.
 
 
-def _rank(row: MemberHealth | None) -> int:
-    """Order followers that answer before the leader, and that one before the rest."""
-    if row is None:
+def _rank(health: MemberHealth | None) -> int:
+    """Return a sort key that puts reachable followers first, then the leader, then all other members."""
+    if health is None:
         return len(_COUNTING_ORDER)
-    is_known = row.answers and row.role in _COUNTING_ORDER
-    return _COUNTING_ORDER.index(row.role) if is_known else len(_COUNTING_ORDER) + 1
+    is_usable = health.answers and health.role in _COUNTING_ORDER
+    return _COUNTING_ORDER.index(health.role) if is_usable else len(_COUNTING_ORDER) + 1

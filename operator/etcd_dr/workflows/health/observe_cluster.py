@@ -1,14 +1,12 @@
-"""Look at every member at once, and return what was seen as one observation, whatever hangs or fails.
+"""Probe all etcd members concurrently and combine the results into one observation, even if requests hang or fail.
 
-1. Every configured endpoint is probed, side by side; the first member lists start the look at the peer ports.
-2. When identities are known or the deadline is over: the same for listed members that did not answer and that no
-   configured endpoint leads to.
-3. What was answered by the deadline is the observation; what was not is a failure in it.
+1. Probe every configured endpoint. Start probing the peer ports as soon as a member list arrives.
+2. When the members are identified or the deadline expires, probe the listed members that have no configured endpoint
+   and have not responded.
+3. Collect the results. Requests that are still pending are recorded as `etcd.timeout` failures.
 
-- The whole takes one deadline, a second one only where step 2 finds a member to ask, and a short grace for the threads.
-- The questions to one endpoint go in three lanes, so that what hangs without quorum does not hold up the rest. A
-  question under way when the time is over is a failure `etcd.timeout`.
-- HashKV is never asked for: it stops a member's reads and writes while it runs.
+An observation takes at most one deadline, or two if step 2 finds a member, plus a short grace period. It never calls
+HashKV, which blocks the member's reads and writes.
 """
 
 from __future__ import annotations
@@ -41,9 +39,9 @@ from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, MemberProbe
 from etcd_dr.workflows.health.observe_members import read_with_quorum
 
 _LEAST_SECONDS = 0.1
-_GRACE_SECONDS = 0.7  # an adapter may look for the cause of a silence for half a second more
-_MAX_UNCONFIGURED = 16  # a member list is another party's word
-_MAX_PEER_URLS = 32  # likewise: no cluster has that many peers
+_GRACE_SECONDS = 0.7  # An adapter may take an extra half second to diagnose a timeout.
+_MAX_UNCONFIGURED = 16  # The member list is untrusted input, so limit the work that it can cause.
+_MAX_PEER_URLS = 32  # No real cluster has this many peers.
 _QUESTIONS = {
     "identity": ("status", "members", "status_again"),
     "quorum": ("quorum_read", "alarms"),
@@ -54,7 +52,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Lane:
-    """One set of questions under way. `was_refused`: an earlier one of this name still hangs."""
+    """A handle for a background task. `was_rejected` is true if `Lanes.start` declined to run the task."""
 
     name: str
     was_refused: bool = False
@@ -66,12 +64,13 @@ class Lane:
 
 
 class Lanes:
-    """Asks several things side by side, and never waits for one that hangs; safe to use from several threads.
+    """Runs named background tasks (lanes) concurrently, and tolerates tasks that hang. This class is thread-safe.
 
-    - A lane is a daemon thread that asks its questions one after the other and notes each answer at once, so what was
-      answered before it hung is kept. Daemon: a lookup that hangs for a minute must not hold up the end of the process.
-    - While a lane hangs, no second one of the same name is started: at most one thread is lost for each name.
-    - `limit` bounds all threads together; beyond it a lane is refused, as if it hung.
+    Each task runs in a daemon thread, so a blocked lookup cannot delay process exit. A task should save each result
+    immediately, so that partial results are available if it hangs.
+
+    A task is rejected if another task with the same name is still running, so at most one thread leaks per name. It is
+    also rejected if `limit` tasks are already running.
     """
 
     def __init__(self, clock: Clock, *, limit: int = 128) -> None:
@@ -81,7 +80,7 @@ class Lanes:
         self._lock = threading.Lock()
 
     def start(self, name: str, ask: Callable[[], None]) -> Lane:
-        """Begin to ask. `ask` notes its answers itself and translates its own errors."""
+        """Start `task` in a new thread. The task must save its own results and handle its own errors."""
         with self._lock:
             if name in self._running or len(self._running) >= self._limit:
                 lane = Lane(name, was_refused=True)
@@ -89,17 +88,17 @@ class Lanes:
                 return lane
             lane = Lane(name)
             threading.Thread(target=self._run, args=(lane, ask), name=f"lane {name}", daemon=True).start()
-            self._running.add(name)  # last: where no thread is to be had, the name must not count as hanging
+            self._running.add(name)  # Add the name last, so that it stays free if the thread fails to start.
         return lane
 
     def wait(self, lanes: Iterable[Lane], *, until: float) -> None:
-        """Wait until all are done or the monotonic clock says `until`."""
+        """Wait until all the tasks have finished or the monotonic clock reaches `until`."""
         for lane in lanes:
             lane.done.wait(max(0.0, until - self._clock.monotonic()))
 
-    def _run(self, lane: Lane, ask: Callable[[], None]) -> None:
+    def _run(self, lane: Lane, task: Callable[[], None]) -> None:
         try:
-            ask()
+            task()
         finally:
             with self._lock:
                 self._running.discard(lane.name)
@@ -112,11 +111,15 @@ def _silence(deadline: float) -> Failure:
 
 @dataclass(slots=True)
 class _EndpointProbe:
-    """One endpoint and its answers. Lanes write, any thread reads; `close` ends what still waits.
+    """Probes one endpoint and holds the results, which any thread may read.
 
-    The lane *identity* asks for status, member list, and status again. After a status that fails it only looks up where
-    the host's name leads to, which tells whose endpoint it is. *quorum* makes a linearizable read, then asks for
-    alarms. *http* gets pages, clock and certificate. Each lane has the whole deadline for itself.
+    The requests run in three threads, each with the full deadline, so that requests that hang without quorum do not
+    delay the others:
+
+    - `identity` requests the status, the member list and the status again. If the first request fails, it only resolves
+      the host name, which helps to match the endpoint to a member.
+    - `quorum` performs a linearizable read and then lists the alarms.
+    - `http` fetches the HTTP pages, the server's time and its certificate.
     """
 
     observer: ClusterObserver
@@ -130,7 +133,7 @@ class _EndpointProbe:
     _member: EtcdMember | None = None
 
     def begin(self, *, on_list: Callable[[MemberList], None]) -> None:
-        """Start the lanes. `on_list` is called, in a lane's thread, with the member list."""
+        """Start the probe threads. One of them calls `on_list` when it receives the member list."""
         try:
             member = self._member = self.observer.connector.connect(self.endpoint)
         except EtcdDrError as error:
@@ -142,83 +145,83 @@ class _EndpointProbe:
             self._start("http", partial(self._visit, self.observer.probe))
 
     def so_far(self) -> EndpointObservation:
-        """Return the answers there are; the question that each unfinished lane waits for failed."""
-        answers = dict(self._answers)
-        for name, questions in _QUESTIONS.items():
-            missing = next((q for q in questions if q not in answers), None)
+        """Return the results received so far, with pending requests marked as timed out."""
+        results = dict(self._answers)
+        for name, queries in _QUESTIONS.items():
+            missing = next((query for query in queries if query not in results), None)
             if self._hangs(name) and missing is not None:
-                answers[missing] = Answer.failed(_silence(self.deadline))
+                results[missing] = Answer.failed(_silence(self.deadline))
         http = self._http
         if self._hangs("http"):
             http = replace(http, health=Answer.failed(_silence(self.deadline)))
-        seen = EndpointObservation(
+        observation = EndpointObservation(
             self.endpoint,
             self.is_configured,
             http=http,
             addresses=self._addresses,
-            **answers,  # type: ignore[arg-type]  # only questions are in it
+            **results,  # type: ignore[arg-type]  # The keys are names of probe result fields.
         )
-        return seen.of_one_member()
+        return observation.of_one_member()
 
     def close(self) -> None:
-        """Close the connection; a call that still hangs on it is cut short. Safe to call twice."""
+        """Close the connection and cancel its pending calls. This method is idempotent."""
         if self._member is not None:
             self._member.close()
 
-    def _start(self, name: str, ask: Callable[[], None]) -> None:
-        self.lanes[name] = self.observer.lanes.start(f"{name} {self.endpoint}", ask)
+    def _start(self, name: str, task: Callable[[], None]) -> None:
+        self.lanes[name] = self.observer.lanes.start(f"{name} {self.endpoint}", task)
 
     def _hangs(self, name: str) -> bool:
         lane = self.lanes.get(name)
         return lane is not None and (lane.was_refused or not lane.is_done)
 
     def _identify(self, member: EtcdMember, on_list: Callable[[MemberList], None]) -> None:
-        ends = self.observer.clock.monotonic() + self.deadline
+        expires_at = self.observer.clock.monotonic() + self.deadline
         if not self._note("status", lambda: member.status(deadline=self.deadline)).is_known:
             self._addresses = self.observer.probe.addresses(self.endpoint) if self.observer.probe is not None else ()
             return
-        members = self._note("members", lambda: member.member_list(linearizable=False, deadline=self._left(ends)))
+        members = self._note("members", lambda: member.member_list(linearizable=False, deadline=self._left(expires_at)))
         if members.value is not None:
             on_list(members.value)
-        self._note("status_again", lambda: member.status(deadline=self._left(ends)))
+        self._note("status_again", lambda: member.status(deadline=self._left(expires_at)))
 
     def _test_quorum(self, member: EtcdMember) -> None:
-        ends = self.observer.clock.monotonic() + self.deadline
-        left = self.deadline
+        expires_at = self.observer.clock.monotonic() + self.deadline
+        remaining = self.deadline
         if self.observer.options.connects_slowly:
-            with suppress(EtcdDrError):  # the read says the same
+            with suppress(EtcdDrError):  # The read below reports the same error.
                 member.status(deadline=self.deadline)
-            left = self._left(ends)
-        self._note("quorum_read", lambda: read_with_quorum(member, deadline=left))
-        if self.observer.clock.monotonic() < ends:
-            self._note("alarms", lambda: member.alarms(deadline=self._left(ends)))
+            remaining = self._left(expires_at)
+        self._note("quorum_read", lambda: read_with_quorum(member, deadline=remaining))
+        if self.observer.clock.monotonic() < expires_at:
+            self._note("alarms", lambda: member.alarms(deadline=self._left(expires_at)))
 
     def _visit(self, probe: MemberProbe) -> None:
         page_url = self.observer.options.http_urls.get(self.endpoint)
-        seen = probe.visit(page_url or self.endpoint, deadline=self.deadline)
+        result = probe.visit(page_url or self.endpoint, deadline=self.deadline)
         if page_url is not None:
-            shown = probe.certificate(self.endpoint, role=CertificateRole.SERVER, deadline=self.deadline)
-            seen = replace(seen, certificate=shown)
-        self._http = seen
+            certificate = probe.certificate(self.endpoint, role=CertificateRole.SERVER, deadline=self.deadline)
+            result = replace(result, certificate=certificate)
+        self._http = result
 
-    def _note(self, question: str, ask: Callable[[], T]) -> Answer[T]:
-        begun = self.observer.clock.monotonic()
+    def _note(self, query: str, task: Callable[[], T]) -> Answer[T]:
+        started = self.observer.clock.monotonic()
         try:
-            answer = Answer(ask(), seconds=self.observer.clock.monotonic() - begun)
+            result = Answer(task(), seconds=self.observer.clock.monotonic() - started)
         except EtcdDrError as error:
-            answer = Answer.failed(Failure.of(error), seconds=self.observer.clock.monotonic() - begun)
-        self._answers[question] = answer
-        return answer
+            result = Answer.failed(Failure.of(error), seconds=self.observer.clock.monotonic() - started)
+        self._answers[query] = result
+        return result
 
-    def _left(self, ends: float) -> float:
-        return max(_LEAST_SECONDS, ends - self.observer.clock.monotonic())
+    def _left(self, expires_at: float) -> float:
+        return max(_LEAST_SECONDS, expires_at - self.observer.clock.monotonic())
 
 
 @dataclass(slots=True)
 class _PeerProbe:
-    """Looks at the certificate behind each peer URL of a cluster, once each, from the first member list on.
+    """Fetches the TLS certificate of each peer URL in a cluster once.
 
-    `add` may be called by several threads, with lists that overlap.
+    Several threads may call `add` with overlapping member lists.
     """
 
     probe: MemberProbe
@@ -231,7 +234,7 @@ class _PeerProbe:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def add(self, members: MemberList) -> None:
-        """Start to look at the TLS peer URLs that no earlier list had."""
+        """Start probing the HTTPS peer URLs that were not in an earlier member list."""
         with self._lock:
             for member in members.members:
                 for url in member.peer_urls:
@@ -248,24 +251,26 @@ class _PeerProbe:
             return tuple(self._lanes)
 
     def so_far(self) -> tuple[PeerCertificate, ...]:
-        """Return what was shown; a port that has not answered failed with `etcd.timeout`."""
-        silence: Answer[Certificate] = Answer.failed(_silence(self.deadline))
+        """Return the certificates received so far, with pending requests marked as `etcd.timeout` failures."""
+        timed_out: Answer[Certificate] = Answer.failed(_silence(self.deadline))
         with self._lock:
             return tuple(
-                PeerCertificate(member_id, url, self._shown.get(url, silence), self.taken_at)
+                PeerCertificate(member_id, url, self._shown.get(url, timed_out), self.taken_at)
                 for url, member_id in self._members.items()
             )
 
 
 @dataclass(frozen=True, slots=True)
 class ObserveOptions:
-    """How a round is made. `deadline_seconds` is for each member.
+    """Options for observing a cluster.
 
-    `asks_unconfigured`: listed members without a configured endpoint are asked at their own client URLs, where these
-    can be reached from here. `http_urls` maps an endpoint to the URL that serves its pages, where etcd has
-    --listen-metrics-urls or --listen-client-http-urls. `total_seconds` is for all members: those that are found late
-    have what is left of it; None: as long as the others. `connects_slowly`: the time that a connection takes is not
-    the member's, and is kept out of that of its read.
+    - `deadline_seconds` is the timeout for each member.
+    - `total_seconds` is the overall timeout. Members that are discovered late get the remaining time, or the full
+      `deadline_seconds` if this is None.
+    - `probe_unconfigured` enables probing members without a configured endpoint at their advertised client URLs.
+    - `connects_slowly` excludes connection setup from the measured read latency.
+    - `http_urls` maps an endpoint to its separate HTTP URL, if etcd uses --listen-metrics-urls or
+      --listen-client-http-urls.
     """
 
     deadline_seconds: float = 3.0
@@ -277,9 +282,9 @@ class ObserveOptions:
 
 @dataclass(slots=True, eq=False)
 class ClusterObserver:
-    """Makes observations of one cluster; keeps nothing between them but the lanes that still hang.
+    """Observes one cluster. The only state kept between observations is the set of tasks that are still running.
 
-    `probe` None: no pages, clocks and certificates. `clock` is what observations are dated by.
+    If `probe` is None, observations omit HTTP pages, server times and certificates.
     """
 
     connector: EtcdConnector
@@ -293,23 +298,25 @@ class ClusterObserver:
         self.lanes = Lanes(self.clock)
 
     def observe(self, *, looks_at_peers: bool = True) -> Observation:
-        """Return one observation. Raises nothing: every failure is a value in it."""
+        """Probe the cluster and return an observation. Failures are recorded in the observation instead of raised."""
         taken_at = self.clock.now()
-        begun = self.clock.monotonic()
-        own = self.probe.own_certificates() if self.probe else NOT_ASKED
+        started = self.clock.monotonic()
+        client_certificates = self.probe.own_certificates() if self.probe else NOT_ASKED
         deadline = self.options.deadline_seconds
         peers = _PeerProbe(self.probe, self.lanes, deadline, taken_at) if self.probe and looks_at_peers else None
         probes: list[_EndpointProbe] = []
         try:
             probes += self._begin(self.connector.endpoints, peers, is_configured=True, deadline=deadline)
             identities = [probe.lanes["identity"] for probe in probes if "identity" in probe.lanes]
-            self.lanes.wait(identities, until=begun + deadline + _GRACE_SECONDS)
-            listed = self._unconfigured(Observation(taken_at, tuple(probe.so_far() for probe in probes)))
-            until, now = begun + deadline, self.clock.monotonic()
-            left = min(deadline, begun + (self.options.total_seconds or math.inf) - now)
-            if listed and left > _LEAST_SECONDS:
-                until = now + left
-                probes += self._begin(listed, peers, is_configured=False, deadline=left)
+            self.lanes.wait(identities, until=started + deadline + _GRACE_SECONDS)
+            unconfigured = self._unconfigured(Observation(taken_at, tuple(probe.so_far() for probe in probes)))
+
+            until = started + deadline
+            now = self.clock.monotonic()
+            remaining = min(deadline, started + (self.options.total_seconds or math.inf) - now)
+            if unconfigured and remaining > _LEAST_SECONDS:
+                until = now + remaining
+                probes += self._begin(unconfigured, peers, is_configured=False, deadline=remaining)
             lanes = [lane for probe in probes for lane in probe.lanes.values()]
             self.lanes.wait([*lanes, *(peers.lanes() if peers else ())], until=until + _GRACE_SECONDS)
             endpoints = tuple(probe.so_far() for probe in probes)
@@ -319,9 +326,9 @@ class ClusterObserver:
         return Observation(
             taken_at=taken_at,
             endpoints=endpoints,
-            seconds=self.clock.monotonic() - begun,
+            seconds=self.clock.monotonic() - started,
             peer_certificates=peers.so_far() if peers else (),
-            own_certificates=own,
+            own_certificates=client_certificates,
         )
 
     def _begin(
@@ -332,34 +339,38 @@ class ClusterObserver:
             probe.begin(on_list=peers.add if peers is not None else lambda _: None)
         return probes
 
-    def _unconfigured(self, seen: Observation) -> list[str]:
-        """Return one reachable client URL for each listed member that no endpoint leads to, other than a gRPC proxy."""
+    def _unconfigured(self, observation: Observation) -> list[str]:
+        """Return a client URL for each listed member that has no endpoint, or is only reached through a gRPC proxy."""
         if not self.options.asks_unconfigured:
             return []
-        asked = [e.endpoint for e in seen.endpoints]
-        listed = ClusterView.of(seen).listed
+        probed_urls = [observed.endpoint for observed in observation.endpoints]
+        listed = ClusterView.of(observation).listed
         indirect = [row for row in listed if row.seen is None or row.seen.is_proxy]
-        unseen = [row for row in indirect if not row.is_out_of_reach and not _was_tried(row)]
-        urls = [reachable_url(row.member, asked) for row in unseen]
+        untried = [row for row in indirect if not row.is_out_of_reach and not _was_tried(row)]
+        urls = [reachable_url(row.member, probed_urls) for row in untried]
         return [url for url in urls if url is not None][:_MAX_UNCONFIGURED]
 
 
 def _was_tried(row: ListedMember) -> bool:
-    """Whether a URL of its own was asked: under another name, a certificate that does not fit may be
-    all that is wrong."""
+    """Return whether one of the member's advertised client URLs has been probed.
+
+    A probe through another host name does not count, because it may have failed only on a certificate name mismatch.
+    """
     return any(same_place(tried.endpoint, url) for tried in row.tried for url in row.member.client_urls)
 
 
-def reachable_url(member: Member, asked: Sequence[str]) -> str | None:
-    """Return the member's first client URL that can mean the same host from here, or None.
+def reachable_url(member: Member, probed_urls: Sequence[str]) -> str | None:
+    """Return the member's first unprobed client URL that is usable from this host, or None.
 
-    A loopback address means another host unless we ask for one ourselves; an unspecified one means none.
+    A loopback address is usable only if `probed_urls` also contains a loopback address. Wildcard addresses such as
+    0.0.0.0 are never usable.
     """
-    are_local = any(is_loopback(url) for url in asked)
+    are_local = any(is_loopback(url) for url in probed_urls)
     for url in member.client_urls:
         parts = urlsplit(url)
-        if parts.scheme not in ("http", "https") or parts.hostname in (None, "0.0.0.0", "::"):  # noqa: S104 - compared, not bound
+        # The wildcard address is only compared, not bound.
+        if parts.scheme not in ("http", "https") or parts.hostname in (None, "0.0.0.0", "::"):  # noqa: S104
             continue
-        if (are_local or not is_loopback(url)) and not any(same_place(url, other) for other in asked):
+        if (are_local or not is_loopback(url)) and not any(same_place(url, other) for other in probed_urls):
             return url
     return None

@@ -1,10 +1,10 @@
-"""Ask etcd's members who they are and how far they have come.
+"""Query the identity and current revision of each etcd member.
 
-- Members are asked in parallel, each with its own deadline; one that fails is a value, never an error.
-- A voter is first asked for a linearizable read: that makes it catch up with the quorum, and any such answer is a
-  revision that the quorum had when the question was asked.
-- Members that the list names and no endpoint leads to are asked too: they can witness a proof.
-- Connections stay open until the context is left, and are closed there.
+Members are queried in parallel, each with its own deadline. Failures are recorded in the result instead of raised.
+
+Each voter first serves a linearizable read. The read makes the member catch up, and returns a revision that the quorum
+had reached at the time of the request. Members without a configured endpoint are also queried, because they can help to
+verify a snapshot.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
 
 _PARALLEL_MEMBERS = 9
 _CATCH_UP_TRIES = 3
-_ELECTION_TRIES = 3  # elections in a row are no election any more
+_ELECTION_TRIES = 3  # More consecutive leader changes indicate an unstable cluster.
 
 
 def read_with_quorum(member: EtcdMember, *, deadline: float) -> int:
-    """Return the revision of a linearizable read, asked anew where the leader changed meanwhile.
+    """Perform a linearizable read and return its revision, retrying if the leader changes.
 
-    etcd answers every such read with "leader changed" as soon as the new leader is there (v3_server.go,
-    requestCurrentIndex), so all members fail at once in a cluster that is sound. `deadline` is seconds for each try.
-    Raises as EtcdMember.read does.
+    etcd fails all pending linearizable reads with "leader changed" when a new leader is elected (v3_server.go,
+    requestCurrentIndex), so all members of a healthy cluster can fail at once. `deadline` is the timeout per attempt,
+    in seconds. Raises the same errors as `EtcdMember.read`.
     """
     for _ in range(_ELECTION_TRIES - 1):
         try:
@@ -42,9 +42,9 @@ def read_with_quorum(member: EtcdMember, *, deadline: float) -> int:
 
 @dataclass(frozen=True, slots=True)
 class LiveCluster:
-    """The members as they were seen, and the open connections to them.
+    """The observed members of a cluster and the open connections to them.
 
-    `quorum_revision` is None where no member could answer for a quorum.
+    `quorum_revision` is None if no member completed a linearizable read.
     """
 
     members: tuple[ObservedMember, ...]
@@ -54,17 +54,17 @@ class LiveCluster:
 
     @property
     def voter_count(self) -> int:
-        """How many voters there are, as far as the members said."""
-        answered = sum(m.status is not None and not m.status.is_learner for m in self.members)
-        return max(answered, len(self.member_list.voters) if self.member_list else 0)
+        """The number of voting members, according to the status responses and the member list."""
+        responding = sum(member.status is not None and not member.status.is_learner for member in self.members)
+        return max(responding, len(self.member_list.voters) if self.member_list else 0)
 
     @property
     def cluster_ids(self) -> frozenset[int]:
-        """The cluster ids of all configured members that answered; more than one is trouble."""
-        return frozenset(m.status.cluster_id for m in self.members if m.status and m.is_configured)
+        """The cluster IDs reported by the configured endpoints. More than one ID indicates a problem."""
+        return frozenset(member.status.cluster_id for member in self.members if member.status and member.is_configured)
 
     def hang_up(self) -> None:
-        """End every connection and every call on it: that wakes a thread which waits for a member."""
+        """Close all connections and cancel their calls, which unblocks any thread that is waiting for a member."""
         for connection in self.connections.values():
             connection.close()
 
@@ -80,58 +80,73 @@ class _Answer:
 def observe_members(
     connector: EtcdConnector, *, deadline: float, named_endpoint: str | None = None
 ) -> Iterator[LiveCluster]:
-    """Open a connection to every member and yield what they said. `deadline` is seconds for each single question.
+    """Connect to every member and yield the observed cluster. The connections are closed when the context exits.
 
-    Raises ConfigError when the certificate files cannot be used.
+    `deadline` is the timeout per request, in seconds. Raises ConfigError if the certificate files are unusable.
     """
-    with ExitStack() as connected:
+    with ExitStack() as stack:
         connections: dict[str, EtcdMember] = {}
 
-        def ask(endpoint: str) -> _Answer:
+        def query(endpoint: str) -> _Answer:
             try:
-                member = connections[endpoint] = connected.enter_context(closing(connector.connect(endpoint)))
+                member = connections[endpoint] = stack.enter_context(closing(connector.connect(endpoint)))
                 return _ask(endpoint, member, deadline=deadline)
             except EtcdError as error:
                 return _Answer(ObservedMember(endpoint, failure=Failure.of(error)))
 
-        def ask_all(endpoints: Iterable[str], *, is_configured: bool) -> list[_Answer]:
+        def query_all(endpoints: Iterable[str], *, is_configured: bool) -> list[_Answer]:
             with ThreadPoolExecutor(_PARALLEL_MEMBERS, thread_name_prefix="observe") as pool:
-                answers = list(pool.map(ask, dict.fromkeys(endpoints)))
-            return [replace(a, observed=replace(a.observed, is_configured=is_configured)) for a in answers]
+                responses = list(pool.map(query, dict.fromkeys(endpoints)))
+            return [
+                replace(response, observed=replace(response.observed, is_configured=is_configured))
+                for response in responses
+            ]
 
-        answers = ask_all([*filter(None, (named_endpoint,)), *connector.endpoints], is_configured=True)
-        listed = [a for a in answers if a.member_list is not None]
-        # That of a member which sees a leader is the newest.
-        seeing = [a for a in listed if a.observed.status is not None and a.observed.status.leader_id]
-        member_list = next((a.member_list for a in [*seeing, *listed]), None)
-        answers += ask_all(_undiscovered(member_list, answers), is_configured=False)
-        quorum_revision = min((a.quorum_revision for a in answers if a.quorum_revision is not None), default=None)
-        members = [_caught_up(a.observed, quorum_revision, connections, deadline=deadline) for a in answers]
+        extra_endpoints = [named_endpoint] if named_endpoint else []
+        responses = query_all([*extra_endpoints, *connector.endpoints], is_configured=True)
+        with_list = [response for response in responses if response.member_list is not None]
+        # A member that has a leader has the most recent member list.
+        with_leader = [
+            response
+            for response in with_list
+            if response.observed.status is not None and response.observed.status.leader_id
+        ]
+        member_list = next((response.member_list for response in [*with_leader, *with_list]), None)
+        responses += query_all(_undiscovered(member_list, responses), is_configured=False)
+        quorum_revision = min(
+            (response.quorum_revision for response in responses if response.quorum_revision is not None), default=None
+        )
+        members = [
+            _caught_up(response.observed, quorum_revision, connections, deadline=deadline) for response in responses
+        ]
         if member_list is not None:
-            members = [replace(m, member=member_list.by_id(m.id)) if m.id is not None else m for m in members]
+            members = [
+                replace(member, member=member_list.by_id(member.id)) if member.id is not None else member
+                for member in members
+            ]
         yield LiveCluster(tuple(members), member_list, quorum_revision, connections)
 
 
 def _ask(endpoint: str, member: EtcdMember, *, deadline: float) -> _Answer:
-    """Return what a member says. Raises EtcdError.
+    """Query a member's revision, status and member list. Raises EtcdError on failure.
 
-    A denied read proves that there is a quorum (domain/members/quorum.py), and is the answer all the same: a user who
-    may not read a key may not take a snapshot or ask for HashKV, which need the role root (etcd:
-    api/v3rpc/maintenance.go, isPermitted).
+    A denied read shows that the cluster has quorum (see `domain/members/quorum.py`), but is still raised. A user who
+    cannot read a key also cannot call Snapshot or HashKV, which require the root role (etcd's api/v3rpc/maintenance.go,
+    isPermitted).
     """
-    read = None
+    read_revision = None
     try:
-        read = read_with_quorum(member, deadline=deadline)
+        read_revision = read_with_quorum(member, deadline=deadline)
     except (MemberUnreachable, TlsRefused, AccessDenied):
         raise
-    except EtcdError:  # no quorum, no leader, a learner: status tells more
+    except EtcdError:  # The member has no quorum, has no leader or is a learner. Its status has the details.
         pass
     status = member.status(deadline=deadline)
-    observed = ObservedMember(endpoint, status, revision=max(status.revision, read or 0))
+    observed = ObservedMember(endpoint, status, revision=max(status.revision, read_revision or 0))
     if status.via_proxy:
-        return _Answer(observed.as_proxy(), _list_through_proxy(member, deadline=deadline), read)
-    listed = None if status.is_learner else member.member_list(linearizable=False, deadline=deadline)
-    return _Answer(observed, listed, read)
+        return _Answer(observed.as_proxy(), _list_through_proxy(member, deadline=deadline), read_revision)
+    member_list = None if status.is_learner else member.member_list(linearizable=False, deadline=deadline)
+    return _Answer(observed, member_list, read_revision)
 
 
 def _list_through_proxy(proxy: EtcdMember, *, deadline: float) -> MemberList | None:
@@ -145,7 +160,7 @@ def _list_through_proxy(proxy: EtcdMember, *, deadline: float) -> MemberList | N
 def _caught_up(
     observed: ObservedMember, quorum_revision: int | None, connections: Mapping[str, EtcdMember], *, deadline: float
 ) -> ObservedMember:
-    """Ask a member that is behind the quorum's answer again: between the two questions it had no time."""
+    """Refresh the status of a member that lags the quorum revision, because it may not have had time to catch up."""
     for _ in range(_CATCH_UP_TRIES):
         if observed.status is None or quorum_revision is None or observed.revision >= quorum_revision:
             break
@@ -157,10 +172,10 @@ def _caught_up(
     return observed.as_proxy() if observed.is_proxy else observed
 
 
-def _undiscovered(member_list: MemberList | None, answers: Sequence[_Answer]) -> Iterator[str]:
-    """Yield the first client URL of each listed member that no answer came from."""
-    answered = {a.observed.id for a in answers}
-    asked = {a.observed.endpoint for a in answers}
+def _undiscovered(member_list: MemberList | None, responses: Sequence[_Answer]) -> Iterator[str]:
+    """Yield the first client URL of each listed member that has not responded, unless that URL was already tried."""
+    responding_ids = {response.observed.id for response in responses}
+    queried_endpoints = {response.observed.endpoint for response in responses}
     for member in member_list.members if member_list else ():
-        if member.id not in answered and member.client_urls and member.client_urls[0] not in asked:
+        if member.id not in responding_ids and member.client_urls and member.client_urls[0] not in queried_endpoints:
             yield member.client_urls[0]

@@ -1,8 +1,9 @@
-"""Reads the StatefulSet beside each health round. A round never depends on the Kubernetes API.
+"""Read the etcd StatefulSet concurrently with each health check round.
 
-- The API is asked while the members are. Where it is slower, the round waits a moment and then goes on with the answer
-  before, unless that is old.
-- Volumes are a list of the whole cluster: they are read when the claims have changed, and else every ten minutes.
+A round never depends on the Kubernetes API. If the API is slower than the members, the round waits briefly and then
+uses the previous result, unless that result is stale.
+
+Listing PersistentVolumes is a cluster-wide request, so it is repeated only every ten minutes or when the PVCs change.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ _VOLUMES_EVERY_SECONDS = 600.0
 
 
 class ReadSet(Protocol):
-    """Returns what the API says of the set now. Raises EtcdDrError."""
+    """A callable that reads the StatefulSet's state from the Kubernetes API. It raises EtcdDrError on failure."""
 
     def __call__(self, *, with_volumes: bool) -> StatefulSetReport: ...
 
 
 class PodsObserver:
-    """For one round at a time."""
+    """Reads the StatefulSet in a background thread, for one health check round at a time."""
 
     def __init__(self, read: ReadSet, clock: Clock, *, wait_seconds: float = _WAIT_SECONDS) -> None:
         self._read = read
@@ -40,11 +41,11 @@ class PodsObserver:
         self._whole: tuple[float, StatefulSetReport] | None = None
 
     def begin(self) -> Callable[[], Answer[StatefulSetReport]]:
-        """Begin to ask, and return what waits for the answer."""
+        """Start reading the StatefulSet, and return a function that waits for the result."""
         lane = self._lanes.start("statefulset", self._ask)
         until = self._clock.monotonic() + self._wait_seconds
 
-        def answer() -> Answer[StatefulSetReport]:
+        def wait_for_result() -> Answer[StatefulSetReport]:
             self._lanes.wait([lane], until=until)
             if self._newest is not None and self._clock.monotonic() - self._newest[0] < _STALE_SECONDS:
                 return self._newest[1]
@@ -52,14 +53,14 @@ class PodsObserver:
                 Failure(ApiUnreachable.code, f"the Kubernetes API did not respond within {self._wait_seconds:g} s")
             )
 
-        return answer
+        return wait_for_result
 
     def _ask(self) -> None:
         try:
-            answer = Answer(self._report())
+            result = Answer(self._report())
         except EtcdDrError as error:
-            answer = Answer.failed(Failure.of(error))
-        self._newest = self._clock.monotonic(), answer
+            result = Answer.failed(Failure.of(error))
+        self._newest = self._clock.monotonic(), result
 
     def _report(self) -> StatefulSetReport:
         if self._whole is not None and self._clock.monotonic() - self._whole[0] < _VOLUMES_EVERY_SECONDS:

@@ -1,4 +1,5 @@
-"""Single Kubernetes objects: found in a database or in the members' last minutes, compared, planned and brought back.
+"""Workflows that find, compare and restore individual Kubernetes objects.
 
-`places` opens what is read, `find` picks objects in it; `plan`, `write` and `dry_run` ask the API server.
+`sources` opens a database or a member's recent history, and `find` selects objects from it. `plan`, `write` and
+`dry_run` use the Kubernetes API server.
 """

@@ -1,24 +1,10 @@
-"""Open an etcd member's data directory, or a copy of one: every version that its database and its log have.
+"""Read key history from an etcd member's data directory, or from a copy of it.
 
-**The directory**
-- Nothing is written there and no lock is taken, so that a running member may go on. Its database is copied between two
-  of its transactions first: bbolt writes again to pages that only an older one leads to (freelist.go, release).
-- The database is read before the log, so that the log is the newer of both.
-- Without a sound database the log still has what it has, and a note says so. Without a log the database is read alone.
+This module never writes to the directory or takes a lock, so the member can keep running. An active database is first
+copied between two transactions, because bbolt reuses pages that only older transactions reference (freelist.go,
+release). The database is read before the write-ahead log (WAL), so that the WAL is the newer of the two.
 
-**The log**
-- Files are only read, and with plain reads: etcd cuts a file to its length when it begins the next one, and deletes the
-  oldest.
-- Of an entry only its place is kept until it is needed, and of a value for good. A file stays open, so that it can be
-  read when etcd has deleted it.
-- What counts is the last stretch without a hole. A member that fell behind gets a snapshot instead of the entries that
-  it missed.
-
-**Both together**
-- What came after the last entry that the database has is taken from the log, as far as that is committed.
-- What was compacted away is taken from the log too, numbered as `domain/objects/wal_replay.py` describes.
-- Between both the database speaks alone: all versions since its compaction are in it.
-- A key whose state is not known at a revision is left out, rather than shown as it was before.
+If either the database or the WAL is unusable, the other is read alone and the user is warned.
 """
 
 from __future__ import annotations
@@ -69,11 +55,11 @@ _MOST_TRIES = 5
 
 
 _Entry = tuple[int, int, int, int]
-"""Its index, the number of its file, and where its data begin and end there."""
+"""A WAL entry's Raft index, its file number, and the start and end offsets of its data in that file."""
 _IN_DATABASE = -1
-"""The place of a value that is not in the log."""
+"""The placeholder WAL offset of a value that is stored only in the database."""
 _QUIET = timedelta(minutes=1)
-"""Kubernetes writes every few seconds: a database that was not written for so long has no member running on it."""
+"""A database that is unmodified for this long is assumed to be unused, because Kubernetes writes every few seconds."""
 _FEWEST_COPIES = 2
 _MOST_COPIES = 20
 _MOST_COPIED_BYTES = 1 << 30
@@ -84,10 +70,17 @@ _META_BYTES = 128 << 10
 
 @dataclass
 class MemberLog:
-    """The entries from index `first` to `last`; 0: there are none.
+    """The last contiguous range of entries in a member's write-ahead log (WAL).
 
-    Up to `commit` they are known to be committed. `is_whole`: it begins with the first write that the cluster ever had.
-    `problems` are the files that could not be read to their end, without the newest one: etcd may have been writing to that.
+    A WAL can have gaps, because a lagging member receives a snapshot instead of the entries that it missed. Entries are
+    parsed on demand, and values are always read from the files.
+
+    Attributes:
+    - `first` and `last` are the Raft indexes of the range, or 0 if it is empty.
+    - `commit` is the highest index that is known to be committed.
+    - `is_complete` is true if the range starts with the cluster's first write.
+    - `problems` describes the files that could not be read completely. It excludes the newest file, which etcd may
+      still be writing.
     """
 
     first: int = 0
@@ -100,99 +93,106 @@ class MemberLog:
 
     @cached_property
     def steps(self) -> list[tuple[int, Step]]:
-        """What was asked of the keys, each with the index of its entry. Raises OSError."""
+        """All requests that affect keys, each with its Raft index. Raises OSError if a file cannot be read."""
         return self._read(self._entries)
 
     def steps_after(self, index: int) -> list[tuple[int, Step]]:
-        """Return the same of the entries behind one, without reading the others. Raises OSError."""
+        """Read only the requests after a Raft index. Raises OSError if a file cannot be read."""
         return self._read(self._entries[bisect_right(self._entries, index, key=itemgetter(0)) :])
 
     def _read(self, entries: Sequence[_Entry]) -> list[tuple[int, Step]]:
         names: dict[bytes, bytes] = {}
-        found = []
+        steps = []
         for number, group in groupby(entries, key=itemgetter(1)):
-            inside = list(group)
-            begin = inside[0][2]
-            end = inside[-1][3]
-            raw = _all_of(self._files[number], begin, end)
-            base = (number << _OFFSET_BITS) + begin
-            for index, _, at, stop in inside:
-                if (step := read_request(raw, at - begin, stop - begin, base=base, names=names)) is not None:
-                    found.append((index, step))
-        return found
+            file_entries = list(group)
+            start = file_entries[0][2]
+            end = file_entries[-1][3]
+            raw = _all_of(self._files[number], start, end)
+            base = (number << _OFFSET_BITS) + start
+            for index, _, at, stop in file_entries:
+                if (step := read_request(raw, at - start, stop - start, base=base, names=names)) is not None:
+                    steps.append((index, step))
+        return steps
 
     def value(self, put: Put) -> bytes:
-        """Return what was written. Raises OSError."""
+        """Read the value of a put request from the WAL. Raises OSError if the file cannot be read."""
         number, offset = divmod(put.place, 1 << _OFFSET_BITS)
         return os.pread(self._files[number], put.size_bytes, offset) if put.size_bytes else b""
 
     def take(self, found: LogFile, *, number: int) -> None:
-        """Add what the next file has."""
+        """Append the entries of the next WAL file."""
         if not self.first:
             self.is_whole = not found.is_restored
-        for index, begin, end in found.entries:
+        for index, start, end in found.entries:
             if not self.first or not self.first <= index <= self.last + 1:
                 self.is_whole = index == 1 and self.is_whole and not self.first
                 self._entries.clear()
                 self.first = index
             while index <= self.last and self._entries and self._entries[-1][0] >= index:
-                self._entries.pop()  # another leader's entry, which was never committed
+                self._entries.pop()  # Drop an uncommitted entry from a previous leader.
             self.last = index
-            if begin < end:
-                self._entries.append((index, number, begin, end))
+            if start < end:
+                self._entries.append((index, number, start, end))
         self.commit = max(self.commit, found.commit)
 
 
-def _all_of(file: int, begin: int, end: int) -> bytes:
-    """Return the bytes between two offsets: one call gives 2 GB at most. Raises OSError."""
-    found = bytearray()
-    while begin + len(found) < end and (more := os.pread(file, end - begin - len(found), begin + len(found))):
-        found += more
-    return bytes(found)
+def _all_of(file: int, start: int, end: int) -> bytes:
+    """Read the bytes between two file offsets. This needs a loop, because one `pread` call returns at most 2 GB."""
+    buffer = bytearray()
+    while start + len(buffer) < end and (chunk := os.pread(file, end - start - len(buffer), start + len(buffer))):
+        buffer += chunk
+    return bytes(buffer)
 
 
 def _log_files(directory: Path) -> list[Path]:
-    """Return the files of a log in order; etcd's names sort so. Raises OSError."""
-    return sorted(each for each in directory.iterdir() if _NAME.fullmatch(each.name))
+    """Return the WAL files in a directory, oldest first. Raises OSError if the directory cannot be listed."""
+    return sorted(path for path in directory.iterdir() if _NAME.fullmatch(path.name))
 
 
 @contextmanager
 def open_log(directory: Path, *, stop: Callable[[], object]) -> Iterator[MemberLog]:
-    """Lend the log in a directory. Raises OSError, and what `stop` raises."""
-    with ExitStack() as opened:
-        files = _opened(directory, opened)
+    """Open the WAL in a directory for the duration of the context.
+
+    The files are not memory-mapped, because etcd truncates a file when it starts the next one. They are kept open, so
+    that they stay readable if etcd deletes them.
+
+    Raises OSError if a file cannot be read. Exceptions from `stop` propagate.
+    """
+    with ExitStack() as stack:
+        files = _opened(directory, stack)
         log = MemberLog(_files=[fd for _, fd in files])
         for number, (path, fd) in enumerate(files):
             stop()
             with open(fd, "rb", closefd=False) as file:
                 raw = file.read()
-            found = read_log_file(raw)
+            log_file = read_log_file(raw)
             del raw
-            if found.problem and number < len(files) - 1:
-                log.problems.append(f"{path.name}: {found.problem}")
-            log.take(found, number=number)
+            if log_file.problem and number < len(files) - 1:
+                log.problems.append(f"{path.name}: {log_file.problem}")
+            log.take(log_file, number=number)
         yield log
 
 
-def _opened(directory: Path, opened: ExitStack) -> list[tuple[Path, int]]:
+def _opened(directory: Path, stack: ExitStack) -> list[tuple[Path, int]]:
     for _ in range(_MOST_TRIES):
         files: list[tuple[Path, int]] = []
         try:
             for path in _log_files(directory):
                 fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
-                opened.callback(os.close, fd)
+                stack.callback(os.close, fd)
                 files.append((path, fd))
         except FileNotFoundError:
-            continue  # etcd deletes the oldest: look again
+            continue  # etcd has purged an old file, so list the directory again.
         return files
     raise FileNotFoundError(2, "WAL files kept disappearing while the directory was being read", str(directory))
 
 
 @contextmanager
 def _uncollected() -> Iterator[None]:
-    """Keep the garbage collector from looking at what is made inside, also later: a log has millions of values, and no circles.
+    """Disable garbage collection inside the block, and freeze all surviving objects afterward.
 
-    Whoever lets go of them says so: gc.unfreeze.
+    Reading a WAL creates millions of objects without reference cycles, which are expensive to scan. The caller must
+    call `gc.unfreeze` when it releases them.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -205,9 +205,14 @@ def _uncollected() -> Iterator[None]:
 
 
 class LogVersions:
-    """Implements ports.etcd.KeyHistory, and `live` as FileVersions has it, for a log and perhaps a database.
+    """A `KeyHistory` that combines a member's WAL with its database, if the database is available.
 
-    `applied` is the index of the last entry that the database has. Its methods raise as those of FileVersions, and OSError.
+    The database provides all versions since its last compaction. The WAL provides the committed changes after
+    `applied`, the database's last Raft index, and the changes that were compacted away. `domain/objects/wal_replay.py`
+    assigns their revisions. If a key's state at a revision is unknown, the key is omitted instead of shown with a stale
+    value.
+
+    Methods raise OSError and the same errors as `FileVersions`.
     """
 
     def __init__(
@@ -236,12 +241,12 @@ class LogVersions:
 
     @property
     def is_exact(self) -> bool:
-        """Whether the revisions behind the database are etcd's own, and not only in the right order."""
+        """Whether the changes newer than the database have etcd's actual revision numbers, not just the right order."""
         return self._newer.is_exact
 
     @cached_property
     def compact_revision(self) -> int:
-        """The first revision whose state is known."""
+        """The oldest revision whose state is known."""
         if self._database is None:
             return 0 if self._log.is_whole else self._newer.begin
         if self._past.changes:
@@ -250,66 +255,69 @@ class LogVersions:
 
     @cached_property
     def _past(self) -> Followed:
-        """What the log has of the time before the database's compaction: most of it, and a list of what is there needs none."""
+        """The WAL changes that were compacted out of the database.
+
+        They are loaded lazily, because they make up most of the WAL and are not needed to list live keys.
+        """
         if self._database is None:
             return Followed()
         with _uncollected():
-            found = self._compacted(self._database, self._applied)
-        if found.undecided:
-            self._on_undecided(found.undecided)
-        return found
+            replay = self._compacted(self._database, self._applied)
+        if replay.undecided:
+            self._on_undecided(replay.undecided)
+        return replay
 
     def _newer_steps(self, applied: int) -> list[Step]:
         if self._log.first > applied + 1:
-            return []  # what lies between is in neither
+            return []  # Entries are missing between the database and the WAL.
         return [step for index, step in self._log.steps_after(applied) if index <= self._log.commit]
 
     def _compacted(self, database: FileVersions, applied: int) -> Followed:
-        """Return what the log has of the time before the database's compaction."""
+        """Replay the WAL and return the changes up to the database's compaction revision."""
         steps = [step for index, step in self._log.steps if index <= applied]
         if not steps or database.compact_revision <= 0:
             return Followed()
-        is_whole = self._log.is_whole
-        followed = follow(
+        is_complete = self._log.is_whole
+        replay = follow(
             steps,
-            KeyStates({}, knows_all=is_whole),
-            begin=1 if is_whole else None,
+            KeyStates({}, knows_all=is_complete),
+            begin=1 if is_complete else None,
             end=database.revision if self._log.last >= applied else None,
             stored=lambda: _stored(database, database.revision - len(steps)),
         )
-        end = bisect_right(followed.changes, database.compact_revision, key=attrgetter("revision"))
-        del followed.changes[end:]
-        return followed
+        end = bisect_right(replay.changes, database.compact_revision, key=attrgetter("revision"))
+        del replay.changes[end:]
+        return replay
 
     def changes(self) -> Iterator[KeyVersion]:
-        """Yield every change since the compaction that is known, the newest first."""
+        """Yield all known changes, newest first."""
         yield from self._versions(self._newer)
         if self._database is not None:
             yield from self._database.changes()
         yield from self._versions(self._past)
 
-    def _versions(self, followed: Followed) -> Iterator[KeyVersion]:
-        return (self._version(change) for change in reversed(followed.changes) if change.is_certain)
+    def _versions(self, replay: Followed) -> Iterator[KeyVersion]:
+        return (self._version(change) for change in reversed(replay.changes) if change.is_certain)
 
     def live(self) -> Iterator[tuple[bytes, memoryview]]:
-        """Yield each key that is alive with its record (`KeyVersion.parse`), the one that was written last first."""
-        seen = set()
+        """Yield each live key with its raw record (see `KeyVersion.parse`), most recently written first."""
+        changed_keys = set()
         for change in reversed(self._newer.changes):
-            if change.key not in seen:
-                seen.add(change.key)
+            if change.key not in changed_keys:
+                changed_keys.add(change.key)
                 if change.life is not None:
                     yield change.key, memoryview(_record(self._version(change), change.life))
         if self._database is not None:
-            yield from (pair for pair in self._database.live() if pair[0] not in seen)
+            yield from (pair for pair in self._database.live() if pair[0] not in changed_keys)
 
     def keys(self) -> Iterator[bytes]:
-        """Yield the keys that are alive."""
+        """Return an iterator over the live keys."""
         return (key for key, _ in self.live())
 
     def at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
-        """Return each of these keys as it was at a revision of its own; what was not alive then, or is not known, is left out.
+        """Return the version of each key at its requested revision, omitting keys that were absent or are unknown.
 
-        Raises RevisionUnavailable where that is before everything that is known.
+        Raises RevisionUnavailable if a revision is older than `compact_revision`.
         """
         if (earliest := min(wanted.values(), default=self.compact_revision)) < self.compact_revision:
             raise RevisionUnavailable(
@@ -319,42 +327,43 @@ class LogVersions:
                 ),
                 context={"reason": "compacted", "revision": earliest, "compact_revision": self.compact_revision},
             )
-        found: dict[bytes, KeyVersion] = {}
-        asked: dict[bytes, int] = {}
+        versions: dict[bytes, KeyVersion] = {}
+        unresolved: dict[bytes, int] = {}
         for key, revision in wanted.items():
             change = _last(self._by_key[0].get(key, ()), revision)
             if change is None:
-                asked[key] = revision
+                unresolved[key] = revision
             elif change.life is not None:
-                found[key] = self._version(change)
-        if self._database is None or not asked:
-            return found
+                versions[key] = self._version(change)
+        if self._database is None or not unresolved:
+            return versions
         oldest = self._database.compact_revision
         newest = self._database.revision
-        stored = self._database.at({key: min(max(revision, oldest), newest) for key, revision in asked.items()})
-        for key, revision in asked.items():
+        stored = self._database.at({key: min(max(revision, oldest), newest) for key, revision in unresolved.items()})
+        for key, revision in unresolved.items():
             if key in stored and stored[key].revision <= revision:
-                found[key] = stored[key]
+                versions[key] = stored[key]
             elif revision < oldest:
                 change = _last(self._by_key[1].get(key, ()), revision)
                 if change is not None and change.life is not None:
-                    found[key] = self._version(change)
-        return found
+                    versions[key] = self._version(change)
+        return versions
 
     @cached_property
     def _by_key(self) -> tuple[dict[bytes, list[KeyChange]], dict[bytes, list[KeyChange]]]:
-        """The changes after the database and before its compaction, by key."""
-        found: tuple[dict[bytes, list[KeyChange]], dict[bytes, list[KeyChange]]] = ({}, {})
-        for by_key, followed in zip(found, (self._newer, self._past), strict=True):
-            for change in followed.changes:
+        """Two indexes of WAL changes by key, for the changes newer than the database and for the compacted changes."""
+        indexes: tuple[dict[bytes, list[KeyChange]], dict[bytes, list[KeyChange]]] = ({}, {})
+        for by_key, replay in zip(indexes, (self._newer, self._past), strict=True):
+            for change in replay.changes:
                 by_key.setdefault(change.key, []).append(change)
-        return found
+        return indexes
 
     def _version(self, change: KeyChange) -> KeyVersion:
         life = change.life
         if life is None:
             return KeyVersion(change.key, change.revision, None)
-        created, version = (0 if each == UNKNOWN else each for each in (life.created, life.version))
+        created = 0 if life.created == UNKNOWN else life.created
+        version = 0 if life.version == UNKNOWN else life.version
         return KeyVersion(change.key, change.revision, self._value(change.key, life.put), created, version)
 
     def _value(self, key: bytes, put: Put) -> bytes | None:
@@ -364,56 +373,62 @@ class LogVersions:
 
 
 def _stored_lives(database: FileVersions, steps: Sequence[Step]) -> dict[bytes, Life | None]:
-    """Return the keys of the database that newer requests depend on."""
+    """Return the database's state of each key that is needed to replay `steps`."""
     if not steps:
         return {}
-    singles = [each for step in steps for each in singles_of(step)]
+    operations = [operation for step in steps for operation in singles_of(step)]
     keys = {key for step in steps for key in keys_of(step)}
-    keys |= {each.key for step in steps if isinstance(step, Txn) for each in step.conditions}
-    leases = {each.lease for each in singles if isinstance(each, Revoke)}
-    ranges = [(each.key, each.end) for each in singles if isinstance(each, Delete) and each.end]
-    found: dict[bytes, Life | None] = {}
+    keys |= {condition.key for step in steps if isinstance(step, Txn) for condition in step.conditions}
+    leases = {operation.lease for operation in operations if isinstance(operation, Revoke)}
+    ranges = [
+        (operation.key, operation.end) for operation in operations if isinstance(operation, Delete) and operation.end
+    ]
+    states: dict[bytes, Life | None] = {}
     for key, record in database.live():
-        if not leases and not ranges and len(found) == len(keys):
+        if not leases and not ranges and len(states) == len(keys):
             break
-        if key in keys or leases or any(key >= begin and (end == b"\0" or key < end) for begin, end in ranges):
-            said = message_of(record)
-            numbers = said.integers
-            value = said.texts.get(5, b"")
+        if key in keys or leases or any(key >= start and (end == b"\0" or key < end) for start, end in ranges):
+            message = message_of(record)
+            numbers = message.integers
+            value = message.texts.get(5, b"")
             lease = signed(numbers.get(6, 0))
             put = Put(key, _IN_DATABASE, len(value), hash(value), lease)
             if key in keys or ranges or lease in leases:
-                found[key] = Life(numbers.get(3, 0), numbers.get(2, 0), numbers.get(4, 0), lease, put)
-    return found
+                states[key] = Life(numbers.get(3, 0), numbers.get(2, 0), numbers.get(4, 0), lease, put)
+    return states
 
 
 def _last(changes: list[KeyChange] | tuple[()], revision: int) -> KeyChange | None:
-    """Return the last change up to a revision."""
-    place = bisect_right(changes, revision, key=attrgetter("revision"))
-    return changes[place - 1] if place else None
+    """Return the last change at or before a revision, or None."""
+    index = bisect_right(changes, revision, key=attrgetter("revision"))
+    return changes[index - 1] if index else None
 
 
 def _stored(database: FileVersions, since: int) -> Stored:
-    """Return the revisions of the newest records, by key and value; what was written twice alike tells nothing."""
-    found: dict[tuple[bytes, int], int] = {}
+    """Map the key and value hash of each recent record to its revision. Ambiguous, repeated writes are omitted."""
+    revisions: dict[tuple[bytes, int], int] = {}
     live = (KeyVersion.parse(record) for _, record in database.live())
-    for version in (*database.changes(), *takewhile(lambda each: each.revision > since, live)):
+    for version in (*database.changes(), *takewhile(lambda version: version.revision > since, live)):
         if version.value is not None:
-            name = (version.key, hash(version.value))
-            found[name] = version.revision if found.get(name) in (None, version.revision) else 0
-    return {name: revision for name, revision in found.items() if revision}
+            fingerprint = (version.key, hash(version.value))
+            revisions[fingerprint] = version.revision if revisions.get(fingerprint) in (None, version.revision) else 0
+    return {fingerprint: revision for fingerprint, revision in revisions.items() if revision}
 
 
 def _record(version: KeyVersion, life: Life) -> bytes:
-    """Return a version as etcd stores it: a mvccpb.KeyValue."""
+    """Encode a key version as an mvccpb.KeyValue message, which is etcd's storage format."""
     numbers = ((2, version.create_revision), (3, version.revision), (4, version.version))
-    written = encoded_field(1, version.key) + b"".join(encoded_field(*each) for each in numbers if each[1])
-    return written + encoded_field(5, version.value or b"") + (encoded_field(6, life.lease) if life.lease else b"")
+    record = encoded_field(1, version.key)
+    record += b"".join(encoded_field(number, value) for number, value in numbers if value)
+    record += encoded_field(5, version.value or b"")
+    if life.lease:
+        record += encoded_field(6, life.lease)
+    return record
 
 
 @dataclass(frozen=True, slots=True)
 class MemberFiles:
-    """Where a member keeps its data; what is not there is None."""
+    """The paths of a member's data. `database` and `wal` are None if they do not exist."""
 
     path: Path
     database: Path | None
@@ -421,15 +436,19 @@ class MemberFiles:
 
 
 def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberFiles | None:
-    """Return what a directory holds of a member; None: it is another file, or not there.
+    """Locate a member's database and WAL. Return None if `path` is a standalone file or does not exist.
 
-    It may also be the directory `member`, `snap` or `wal` in it, or the database in `snap`. `wal` is where the log is kept
-    apart (etcd's --wal-dir). Raises FileUnreadable, UnsupportedFormat for any other directory.
+    `path` can be the data directory, its `member`, `snap` or `wal` subdirectory, or the `snap/db` file. `wal` is etcd's
+    --wal-dir, if the WAL is stored separately.
+
+    Raises UnsupportedFormat for any other directory, and FileUnreadable if the path cannot be read.
     """
     with _readable(path):
         is_directory = _is_directory(path)
         if is_directory:
-            members = [path / "member", path, *([path.parent] if path.name in ("snap", "wal") else [])]
+            members = [path / "member", path]
+            if path.name in ("snap", "wal"):
+                members.append(path.parent)
         else:
             members = [path.parent.parent] if (path.parent.name, path.name) == ("snap", "db") else []
         for member in members:
@@ -449,7 +468,7 @@ def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberFiles |
 
 
 def _is_directory(path: Path) -> bool:
-    """Whether there is such a directory. Raises PermissionError where that may not be known: Path.is_dir says no."""
+    """Return whether `path` is a directory. Unlike `Path.is_dir`, this never hides a PermissionError."""
     try:
         return stat.S_ISDIR(path.stat().st_mode)
     except (FileNotFoundError, NotADirectoryError):
@@ -458,37 +477,38 @@ def _is_directory(path: Path) -> bool:
 
 @contextmanager
 def open_data_directory(
-    found: MemberFiles, *, scratch: ScratchSpace, tell: Callable[[str], None], context: Context
+    paths: MemberFiles, *, scratch: ScratchSpace, tell: Callable[[str], None], context: Context
 ) -> Iterator[OpenDatabase]:
-    """Lend all that a member's data directory has. `tell` gets notes for a person.
+    """Open the key history in a member's data directory. `warn` receives warnings for the user.
 
-    Raises FileUnreadable, LocalStorageFull, SnapshotDamaged where neither the database nor the log can be read.
+    Raises SnapshotDamaged if neither the database nor the WAL is usable, FileUnreadable on an I/O error, and
+    LocalStorageFull if there is no disk space to copy the database.
     """
-    name = str(found.path)
+    name = str(paths.path)
 
-    def tell_undecided(number: int) -> None:
+    def warn_undecided(number: int) -> None:
         tell(f"{name}: skipped {count(number, 'WAL write')} that etcd may have rejected")
 
-    with ExitStack() as opened:
+    with ExitStack() as stack:
         problem = "the database is missing"
         versions: FileVersions | None = None
         applied = 0
         taken_at = datetime.fromtimestamp(0, UTC)
-        if found.database is not None:
-            with _readable(found.path):
-                taken_at = _changed_at(found.database)
-                rest = opened.enter_context(database_at_rest(found.database, scratch=scratch, context=context))
+        if paths.database is not None:
+            with _readable(paths.path):
+                taken_at = _changed_at(paths.database)
+                database = stack.enter_context(database_at_rest(paths.database, scratch=scratch, context=context))
             try:
-                versions, applied = _open_database(rest.path, opened, context)
+                versions, applied = _open_database(database.path, stack, context)
             except SnapshotDamaged as error:
-                problem = error.message if rest.is_still else _TOO_BUSY
+                problem = error.message if database.is_still else _TOO_BUSY
         log = MemberLog()
-        opened.callback(gc.unfreeze)
+        stack.callback(gc.unfreeze)
         with _uncollected():
-            if found.wal is not None:
-                with _readable(found.path):
-                    taken_at = max(taken_at, *map(_changed_at, _log_files(found.wal)))
-                    log = opened.enter_context(open_log(found.wal, stop=context.raise_if_cancelled))
+            if paths.wal is not None:
+                with _readable(paths.path):
+                    taken_at = max(taken_at, *map(_changed_at, _log_files(paths.wal)))
+                    log = stack.enter_context(open_log(paths.wal, stop=context.raise_if_cancelled))
             if versions is None and not log.first:
                 raise SnapshotDamaged(
                     f"{problem}, and there is no readable WAL",
@@ -498,18 +518,18 @@ def open_data_directory(
                         ShellCommand("etcd-dr snapshot list"),
                     ),
                 )
-            both = LogVersions(log, versions, applied=applied, on_undecided=tell_undecided)
-        for note in _notes(found, log, both, problem="" if versions is not None else problem, applied=applied):
-            tell(f"{name}: {note}")
-        yield OpenDatabase(both, name, taken_at)
+            history = LogVersions(log, versions, applied=applied, on_undecided=warn_undecided)
+        for warning in _notes(paths, log, history, problem="" if versions is not None else problem, applied=applied):
+            tell(f"{name}: {warning}")
+        yield OpenDatabase(history, name, taken_at)
 
 
-def _notes(found: MemberFiles, log: MemberLog, both: LogVersions, *, problem: str, applied: int) -> Iterator[str]:
+def _notes(paths: MemberFiles, log: MemberLog, history: LogVersions, *, problem: str, applied: int) -> Iterator[str]:
     if problem:
         yield f"{problem}; showing only the data in the WAL"
-        if not both.is_exact:
+        if not history.is_exact:
             yield ("revision numbers are in the correct order, but differ from the original etcd revisions")
-    elif found.wal is None:
+    elif paths.wal is None:
         yield "no WAL found; if etcd uses a separate --wal-dir, set ETCD_WAL_DIR to that directory"
     elif log.first - 1 > applied > 0:
         yield "entries are missing between the end of the database and the start of the WAL"
@@ -517,8 +537,8 @@ def _notes(found: MemberFiles, log: MemberLog, both: LogVersions, *, problem: st
         yield f"the WAL is damaged, so only the entries after the damage are used: {'; '.join(log.problems)}"
 
 
-def _open_database(path: Path, opened: ExitStack, context: Context) -> tuple[FileVersions, int]:
-    """Return the versions in a database, and the index of the last entry that it has. Raises SnapshotDamaged."""
+def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[FileVersions, int]:
+    """Open a database and return its key versions and last applied Raft index. Raises SnapshotDamaged if invalid."""
     try:
         with path.open("rb") as file:
             peeked = peek(lambda offset, size: os.pread(file.fileno(), size, offset))
@@ -532,14 +552,14 @@ def _open_database(path: Path, opened: ExitStack, context: Context) -> tuple[Fil
         raise SnapshotDamaged(
             f"the database is damaged: {first.code} at {first.where}" if first else "the database is damaged"
         )
-    # Where it does not say which entries it has, none may be carried out twice.
+    # If the applied index is unknown, treat all entries as applied, so that no entry is replayed twice.
     applied = sys.maxsize if peeked.consistent_index is None and peeked.revision > 1 else peeked.consistent_index or 0
-    return opened.enter_context(boltdb.open_versions(path)), applied
+    return stack.enter_context(boltdb.open_versions(path)), applied
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseAtRest:
-    """A database that nothing writes to. `is_still`: etcd did not write to it while it was copied, either."""
+    """A database file that is not being written to. `is_consistent` is false if it was copied during a write."""
 
     path: Path
     is_still: bool = True
@@ -547,9 +567,9 @@ class DatabaseAtRest:
 
 @contextmanager
 def database_at_rest(path: Path, *, scratch: ScratchSpace, context: Context) -> Iterator[DatabaseAtRest]:
-    """Lend a database itself where it is at rest, or a copy that was made between two transactions.
+    """Yield the database itself if it is idle, or else a temporary copy taken between two transactions.
 
-    Of a member that writes all the time the last copy is lent, whatever it is: it is examined in any case.
+    If the member writes during every attempt, the last copy is yielded anyway. Callers must check its integrity.
     """
     if context.clock.now() - _changed_at(path) > _QUIET:
         yield DatabaseAtRest(path)
@@ -563,9 +583,9 @@ def database_at_rest(path: Path, *, scratch: ScratchSpace, context: Context) -> 
                 for offset in range(0, size, _CHUNK_BYTES):
                     context.raise_if_cancelled()
                     copy.append(os.pread(file.fileno(), min(_CHUNK_BYTES, size - offset), offset))
-                is_still = os.pread(file.fileno(), _META_BYTES, 0) == before
-                if is_still or number == tries:
-                    yield DatabaseAtRest(copy.path, is_still)
+                is_consistent = os.pread(file.fileno(), _META_BYTES, 0) == before
+                if is_consistent or number == tries:
+                    yield DatabaseAtRest(copy.path, is_consistent)
                     return
 
 

@@ -1,12 +1,7 @@
-"""Find what a restore is about, and plan it: where it is read, what makes the whole of it senseless, and what a person
-would miss after it.
+"""Prepare an object restore for the user to confirm.
 
-- A label or a kind may pick a namespace or a definition, and not what was in it. Both took along all that they had:
-  whoever deleted them by a label and brings them back by it has them again, and empty (`find_kept_away`).
-- One of three namespaces may have been deleted days before the others. So words that meant nothing are told
-  (`find_unmet`): what was found answers for the words that it fits. What was never deleted needs no undo; an old state
-  that there is none of is told, whether the object lives or not. What may not be read counts as living: nobody is told
-  that it is missing.
+This module chooses the source, finds the requested objects, plans the restore and rejects requests that cannot succeed.
+It also reports objects that the user might expect but that the plan does not restore.
 """
 
 from __future__ import annotations
@@ -37,99 +32,115 @@ from etcd_dr.workflows.objects.places import MOST_SNAPSHOTS, Minutes, Places, fi
 from etcd_dr.workflows.objects.plan import RestoreTerms, live_system_uid, plan_restore
 
 _WORDS = {"namespaces": "namespace", DEFINITIONS: "crd"}
-"""What a person types before the name, to mean all that is in it."""
+"""The command-line KIND of each resource whose KIND/NAME argument also selects the objects that it contains."""
 _PULL_SECRETS = Step(3, "imagePullSecrets")
 Find = Callable[[Wanted], FoundObjects]
-"""Looks for objects in one place."""
+"""A function that finds the selected objects in one source."""
 _MISSING = (ObjectAction.CREATE, ObjectAction.ASK)
 
 
 def find_kept_away(
-    plan: Sequence[Planned], found: FoundObjects, *, server: ObjectServer, find: Find
+    plan: Sequence[Planned], matches: FoundObjects, *, server: ObjectServer, find: Find
 ) -> dict[str, tuple[StoredObject, ...]]:
-    """Return what is missing, by the KIND/NAME that brings it back, too. `find` looks where `found` comes from.
+    """Return the missing objects that the plan omits, although it restores their namespace or CRD.
 
-    Only what was deleted since is asked about: what left a namespace that is still the same one was meant to.
+    A label or kind selector can match a namespace or CRD without its contents, which would restore it empty. Only
+    namespaces and CRDs that were deleted are checked, because deletions from a surviving namespace are assumed to be
+    intentional.
+
+    The result is keyed by the KIND/NAME argument that would restore the objects. `find` must search the source of
+    `matches`.
     """
-    picked = {each.identity for each in found.objects}
+    selected = {stored.identity for stored in matches.objects}
     emptied = [
-        each.found
-        for each in plan
-        if each.found.own_resource in _WORDS
-        and each.identity in picked
-        and (each.action is ObjectAction.CREATE or each.is_another)
+        planned.found
+        for planned in plan
+        if planned.found.own_resource in _WORDS
+        and planned.identity in selected
+        and (planned.action is ObjectAction.CREATE or planned.is_another)
     ]
     missing: dict[str, tuple[StoredObject, ...]] = {}
-    for each in emptied:
-        word = _WORDS[each.own_resource]
-        inside = find(Wanted(names=((word, each.name),)))
-        rest = tuple(
-            one
-            for one in inside.objects
-            if one.identity not in picked
-            and each.name in (one.namespace, f"{one.resource}.{one.group}")
-            and not _comes_by_itself(one)
+    for container in emptied:
+        kind = _WORDS[container.own_resource]
+        contents = find(Wanted(names=((kind, container.name),)))
+        unselected = tuple(
+            stored
+            for stored in contents.objects
+            if stored.identity not in selected
+            and container.name in (stored.namespace, f"{stored.resource}.{stored.group}")
+            and not _comes_by_itself(stored)
         )
-        terms = RestoreTerms()
-        away = (ObjectAction.CREATE, ObjectAction.ASK, ObjectAction.REFUSED)
-        anew = plan_restore(replace(inside, objects=rest, deletions={}), server=server, terms=terms) if rest else ()
-        lacking = {one.identity for one in anew if one.action in away}
-        if lacking:
-            missing[f"{word}/{each.name}"] = tuple(one for one in rest if one.identity in lacking)
+        options = RestoreTerms()
+        missing_actions = (ObjectAction.CREATE, ObjectAction.ASK, ObjectAction.REFUSED)
+        contents_plan = (
+            plan_restore(replace(contents, objects=unselected, deletions={}), server=server, terms=options)
+            if unselected
+            else ()
+        )
+        missing_identities = {planned.identity for planned in contents_plan if planned.action in missing_actions}
+        if missing_identities:
+            missing[f"{kind}/{container.name}"] = tuple(
+                stored for stored in unselected if stored.identity in missing_identities
+            )
     return missing
 
 
-def _comes_by_itself(found: StoredObject) -> bool:
-    """Whether it is the account that each new namespace gets, with nothing added to it."""
-    is_default = (found.own_kind, found.name) == ("ServiceAccount", "default")
-    return is_default and not found.body.has(_PULL_SECRETS)
+def _comes_by_itself(stored: StoredObject) -> bool:
+    """Return whether an object is a namespace's automatic `default` ServiceAccount and has no image pull secrets."""
+    is_default = (stored.own_kind, stored.name) == ("ServiceAccount", "default")
+    return is_default and not stored.body.has(_PULL_SECRETS)
 
 
 class Unmet(NamedTuple):
-    """Words that meant nothing. `names` are KIND/NAME."""
+    """The requested namespaces and KIND/NAME arguments that matched no object."""
 
     namespaces: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
 
 
-def find_unmet(found: FoundObjects, wanted: Wanted, *, server: ObjectServer, is_undo: bool) -> Unmet:
-    """Return the words that fit nothing that was found, and for an undo nothing that lives. Raises ApiUnreachable."""
-    places = {each.namespace for each in found.objects}
-    places |= {each.name for each in found.objects if each.own_kind == "Namespace"}
-    # What was named may belong to no namespace, whatever `-n` says.
-    is_placed = not wanted.names or any(each.namespace for each in found.objects)
-    return Unmet(
-        tuple(
-            name
-            for name in wanted.namespaces
-            if is_placed and name not in places and not (is_undo and _lives("namespace", name, (), server))
-        ),
-        tuple(
-            f"{word}/{name}"
-            for word, name in wanted.names
-            if not any(Wanted(names=((word, name),)).has(each) for each in found.objects)
-            and not (is_undo and _lives(word, name, wanted.namespaces, server))
-        ),
-    )
+def find_unmet(matches: FoundObjects, selection: Wanted, *, server: ObjectServer, is_undo: bool) -> Unmet:
+    """Return the requested namespaces and names that matched no object in the source.
+
+    For example, one of several namespaces may have been deleted days before the others. If `is_undo` is set, objects
+    that still exist are not reported, because they have no deletion to undo. Raises ApiUnreachable if that check fails.
+    """
+    matched_namespaces = {stored.namespace for stored in matches.objects}
+    matched_namespaces |= {stored.name for stored in matches.objects if stored.own_kind == "Namespace"}
+
+    namespaces = []
+    # Ignore `-n` if the names matched only cluster-scoped objects.
+    if not selection.names or any(stored.namespace for stored in matches.objects):
+        for name in selection.namespaces:
+            is_matched = name in matched_namespaces
+            if not is_matched and not (is_undo and _lives("namespace", name, (), server)):
+                namespaces.append(name)
+
+    names = []
+    for kind, name in selection.names:
+        is_matched = any(Wanted(names=((kind, name),)).has(stored) for stored in matches.objects)
+        if not is_matched and not (is_undo and _lives(kind, name, selection.namespaces, server)):
+            names.append(f"{kind}/{name}")
+    return Unmet(tuple(namespaces), tuple(names))
 
 
-def _lives(word: str, name: str, namespaces: tuple[str, ...], server: ObjectServer) -> bool:
-    known = server.resources().all
-    resource = next((each for each in known if is_kind(word, each.holding({"metadata": {}}))), None)
+def _lives(kind: str, name: str, namespaces: tuple[str, ...], server: ObjectServer) -> bool:
+    """Return whether an object exists. If access is denied, return True so that it is not reported as missing."""
+    resources = server.resources().all
+    resource = next((candidate for candidate in resources if is_kind(kind, candidate.holding({"metadata": {}}))), None)
     if resource is None:
         return False
     try:
         if resource.is_namespaced and not namespaces:
-            return any(each["metadata"]["name"] == name for each in server.list(resource, only_metadata=True))
-        places = namespaces if resource.is_namespaced else ("",)
-        return any(server.get(resource, place, name) is not None for place in places)
+            return any(candidate["metadata"]["name"] == name for candidate in server.list(resource, only_metadata=True))
+        searched_namespaces = namespaces if resource.is_namespaced else ("",)
+        return any(server.get(resource, namespace, name) is not None for namespace in searched_namespaces)
     except ApiDenied:
         return True
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectsOrder:
-    """Which objects are meant, on what terms, and of which moment. `names_place`: a snapshot, a file or a time was named."""
+    """A request to restore objects. `has_explicit_source` is true if the user specified a snapshot, file or time."""
 
     wanted: Wanted
     terms: RestoreTerms
@@ -140,11 +151,11 @@ class ObjectsOrder:
 
     @property
     def goes_back(self) -> bool:
-        """Whether one place after the other is read, until one has something that is missing."""
+        """Whether to search successively older sources until a source contains a missing object."""
         return self.before_deletion and not self.names_place
 
     def check(self) -> None:
-        """Raise UsageError for what means nothing, or two things."""
+        """Raise UsageError if the request selects no objects or has conflicting options."""
         if self.wanted.is_all and not self.before_deletion:
             raise UsageError(
                 "no objects were specified",
@@ -161,7 +172,7 @@ class ObjectsOrder:
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """What was found at a place, the plan for it, and what stays away although what held it comes back."""
+    """An unconfirmed restore plan, with its source, the matched objects and any omitted namespace or CRD contents."""
 
     place: str
     found: FoundObjects
@@ -170,45 +181,53 @@ class Draft:
 
     @property
     def brings_back(self) -> bool:
-        """Whether something is missing now, and not only changed."""
-        return bool(self.kept_away) or any(each.action in _MISSING for each in self.plan)
+        """Whether any object is missing from the cluster, as opposed to only modified."""
+        return bool(self.kept_away) or any(planned.action in _MISSING for planned in self.plan)
 
     @property
     def is_everyday(self) -> bool:
-        """Whether all that was deleted comes and goes by itself."""
-        missing = {each.found.identity for each in self.plan if each.action in _MISSING}
-        gone = (each for each in self.found.objects if each.identity in missing)
-        return not self.kept_away and all(each.own_resource in BY_THEMSELVES for each in gone)
+        """Whether all missing objects are of types that Kubernetes routinely creates and deletes."""
+        missing = {planned.found.identity for planned in self.plan if planned.action in _MISSING}
+        deleted = (stored for stored in self.found.objects if stored.identity in missing)
+        return not self.kept_away and all(stored.own_resource in BY_THEMSELVES for stored in deleted)
 
     @property
     def writes(self) -> int:
-        """How many objects it would write, which a person has to confirm."""
+        """The number of objects that the restore would write after the user confirms it."""
         return count_writes(self.plan)
 
 
 def count_writes(plan: Sequence[Planned]) -> int:
-    return sum(each.action.writes for each in plan)
+    return sum(planned.action.writes for planned in plan)
 
 
-def draft_restore(order: ObjectsOrder, places: Places, *, server: ObjectServer, tell: Callable[[str], object]) -> Draft:
-    """Return the plan for what is asked. `tell` is given what could not be read.
+def draft_restore(
+    request: ObjectsOrder, sources: Places, *, server: ObjectServer, tell: Callable[[str], object]
+) -> Draft:
+    """Find the requested objects and plan their restore. `warn` receives warnings about skipped sources and objects.
 
-    Raises SnapshotNotFound where there are no such objects, ApiDenied where a person may do nothing at all, UsageError where
-    etcd and the API server belong to two clusters, and as opening a place does.
+    Raises SnapshotNotFound if no objects match, ApiDenied if every action is forbidden, and UsageError if etcd and the
+    API server belong to different clusters. Errors from opening a source propagate.
     """
-    if order.goes_back:
-        draft = _undo(order, places, server, tell)
-    elif order.revision is not None:
-        look = partial(find_then, places, choice=order.choice, revision=order.revision)
-        then = look(order.wanted)
-        draft = _draft(then.headline, then.found, lambda each: look(each).found, server=server, terms=order.terms)
+    if request.goes_back:
+        draft = _undo(request, sources, server, tell)
+    elif request.revision is not None:
+        look_up = partial(find_then, sources, choice=request.choice, revision=request.revision)
+        lookup = look_up(request.wanted)
+        draft = _draft(
+            lookup.headline,
+            lookup.found,
+            lambda selection: look_up(selection).found,
+            server=server,
+            terms=request.terms,
+        )
     else:
-        with places.database() as database:
-            objects = order.choice.database(database.versions)
-            find = partial(find_before if order.before_deletion else find_live, objects)
-            draft = _draft(database.headline, find(order.wanted), find, server=server, terms=order.terms)
+        with sources.database() as database:
+            objects = request.choice.database(database.versions)
+            find = partial(find_before if request.before_deletion else find_live, objects)
+            draft = _draft(database.headline, find(request.wanted), find, server=server, terms=request.terms)
     if not draft.plan:
-        if order.before_deletion:
+        if request.before_deletion:
             raise _nothing_to_restore(f"no matching objects found in {draft.place}")
         raise SnapshotNotFound(
             f"no matching objects found in {draft.place}",
@@ -218,63 +237,66 @@ def draft_restore(order: ObjectsOrder, places: Places, *, server: ObjectServer, 
     return draft
 
 
-def _draft(place: str, found: FoundObjects, find: Find, *, server: ObjectServer, terms: RestoreTerms) -> Draft:
-    plan = plan_restore(found, server=server, terms=terms)
-    return Draft(place, found, plan, find_kept_away(plan, found, server=server, find=find))
+def _draft(source: str, matches: FoundObjects, find: Find, *, server: ObjectServer, terms: RestoreTerms) -> Draft:
+    plan = plan_restore(matches, server=server, terms=terms)
+    return Draft(source, matches, plan, find_kept_away(plan, matches, server=server, find=find))
 
 
-def _undo(order: ObjectsOrder, places: Places, server: ObjectServer, tell: Callable[[str], object]) -> Draft:
-    """Return the first place that has something which is missing now, with the plan for it."""
-    looked: list[str] = []
-    known: Draft | None = None
-    for minutes in places.minutes(MOST_SNAPSHOTS):
-        if (draft := _undo_from(minutes, order, server, tell)) is None:
+def _undo(request: ObjectsOrder, sources: Places, server: ObjectServer, warn: Callable[[str], object]) -> Draft:
+    """Return a draft from the newest source that contains a selected object that is now missing."""
+    searched: list[str] = []
+    fallback: Draft | None = None
+    for window in sources.minutes(MOST_SNAPSHOTS):
+        if (draft := _undo_from(window, request, server, warn)) is None:
             continue
-        looked.append(minutes.place)
+        searched.append(window.place)
         if draft.brings_back:
-            is_live = len(looked) == 1 and not minutes.said
-            return _meant(draft, order, places, server, tell) if is_live else draft
-        known = known if known is not None and known.plan else draft
-    if known is not None and known.plan:
-        return known
-    if not looked:
-        raise places.nothing_read()
-    raise _nothing_to_restore(f"no matching recent deletions found in {' or '.join(looked)}")
+            is_live = len(searched) == 1 and not window.said
+            return _meant(draft, request, sources, server, warn) if is_live else draft
+        if fallback is None or not fallback.plan:
+            fallback = draft
+    if fallback is not None and fallback.plan:
+        return fallback
+    if not searched:
+        raise sources.nothing_read()
+    raise _nothing_to_restore(f"no matching recent deletions found in {' or '.join(searched)}")
 
 
 def _undo_from(
-    minutes: Minutes, order: ObjectsOrder, server: ObjectServer, tell: Callable[[str], object]
+    window: Minutes, request: ObjectsOrder, server: ObjectServer, warn: Callable[[str], object]
 ) -> Draft | None:
-    """Return what one place has of it; None where etcd was compacted while it was read."""
-    # Of a whole cluster only what was deleted is asked for: to compare all of it would take an hour.
-    is_whole = minutes.file is None or not minutes.said or order.wanted.is_all
+    """Return a draft from one history window, or None if etcd was compacted during the read."""
+    # If the entire cluster is selected, consider only deleted objects. Comparing all objects could take an hour.
+    deletions_only = window.file is None or not window.said or request.wanted.is_all
     try:
-        objects = minutes.objects(order.choice)
+        objects = window.objects(request.choice)
         find: Find = partial(find_deleted, objects)
-        if isinstance(objects, ObjectDatabase) and not is_whole:
+        if isinstance(objects, ObjectDatabase) and not deletions_only:
             find = partial(find_before, objects)
-        found = find(order.wanted)
+        matches = find(request.wanted)
     except RevisionUnavailable as error:
-        tell(f"{minutes.place}: {error.message}")
+        warn(f"{window.place}: {error.message}")
         return None
-    if not minutes.said:
-        _check_cluster(minutes, objects, server)
-    return _draft(minutes.place, found, find, server=server, terms=order.terms)
+    if not window.said:
+        _check_cluster(window, objects, server)
+    return _draft(window.place, matches, find, server=server, terms=request.terms)
 
 
 def _meant(
-    draft: Draft, order: ObjectsOrder, places: Places, server: ObjectServer, tell: Callable[[str], object]
+    draft: Draft, request: ObjectsOrder, sources: Places, server: ObjectServer, warn: Callable[[str], object]
 ) -> Draft:
-    """Return the draft, or an older one from the log where it has only what comes and goes by itself: a pod of this minute must not hide
-    the namespace that went an hour ago."""
-    if order.wanted.names or not draft.is_everyday:
+    """Return an older draft from the change log if `draft` contains only routine deletions, or else `draft`.
+
+    This prevents a pod that was deleted a minute ago from hiding a namespace that was deleted an hour ago.
+    """
+    if request.wanted.names or not draft.is_everyday:
         return draft
-    for minutes in places.logged():
-        older = _undo_from(minutes, order, server, tell)
+    for window in sources.logged():
+        older = _undo_from(window, request, server, warn)
         if older is not None and older.brings_back and not older.is_everyday:
-            names = [str(each.found.identity) for each in draft.plan if each.action in _MISSING]
+            names = [str(planned.found.identity) for planned in draft.plan if planned.action in _MISSING]
             others = f" and {len(names) - 1} more" if len(names) > 1 else ""
-            tell(
+            warn(
                 f"Skipping the latest deletion ({names[0]}{others}), because Kubernetes routinely deletes objects of "
                 "this type. To restore a skipped object, specify it by name."
             )
@@ -283,30 +305,32 @@ def _meant(
 
 
 def _check_rights(plan: Sequence[Planned], server: ObjectServer) -> None:
-    """Raise ApiDenied where a person may do nothing at all: a line for each object would say no more."""
-    refused = [each for each in plan if each.action is ObjectAction.REFUSED and "forbidden" in each.reason]
-    if refused and all(each in refused or each.action is ObjectAction.SKIP for each in plan):
+    """Raise a single ApiDenied error if every action is forbidden, instead of reporting each object separately."""
+    forbidden = [
+        planned for planned in plan if planned.action is ObjectAction.REFUSED and "forbidden" in planned.reason
+    ]
+    if forbidden and all(planned in forbidden or planned.action is ObjectAction.SKIP for planned in plan):
         raise ApiDenied(
-            f"{without_request(refused[0].reason)} ({count(len(refused), 'object')} affected)",
+            f"{without_request(forbidden[0].reason)} ({count(len(forbidden), 'object')} affected)",
             subject=server.cluster,
             next_step=hint("Check your permissions:", ShellCommand("kubectl auth can-i --list -n NAMESPACE")),
         )
 
 
-def _check_cluster(minutes: Minutes, objects: ObjectHistory, server: ObjectServer) -> None:
-    """Raise UsageError where etcd and the API server belong to two clusters: an undo is hardly ever meant so."""
+def _check_cluster(window: Minutes, objects: ObjectHistory, server: ObjectServer) -> None:
+    """Raise UsageError if etcd and the API server belong to different clusters, which is almost always a mistake."""
     live = live_system_uid(server)
     if objects.uid and live and objects.uid != live:
         raise UsageError(
-            f"the source ({minutes.place}) belongs to a different cluster than {server.cluster}",
+            f"the source ({window.place}) belongs to a different cluster than {server.cluster}",
             next_step="Select the correct cluster with --kubeconfig FILE or --kube-context NAME. To restore objects "
             "into a different cluster, specify `--from now`.",
         )
 
 
-def _nothing_to_restore(why: str) -> SnapshotNotFound:
+def _nothing_to_restore(message: str) -> SnapshotNotFound:
     return SnapshotNotFound(
-        why,
+        message,
         next_step=hint(
             "Check the spelling against the list of deleted objects:",
             ShellCommand("etcd-dr objects list --deleted"),

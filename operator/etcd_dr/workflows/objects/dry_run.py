@@ -1,11 +1,7 @@
-"""What an API server makes of old objects, asked by dry runs, which change nothing: how one read, how it differs from
-the live one, and whether the server would take it.
+"""Use server-side dry runs to compare stored objects with live objects and to test a restore plan.
 
-- A revision that is the same tells that an object is the same: only what was written since is compared field by field.
-- A server shows a living object by putting the old state over it, and a deleted one by creating it. Its own namespace
-  may be gone, so another one stands in, and another name, which cannot be taken. What the dry run adds is no part of
-  the answer.
-- What no server translates is shown by the numbers of its fields.
+Nothing in this module modifies the cluster. An object is compared field by field only if its UID or revision has
+changed.
 """
 
 from __future__ import annotations
@@ -53,68 +49,68 @@ _ATTEMPTS = 5
 
 
 def seen(server: ObjectServer, resource: Resource | None, namespace: str, name: str) -> Document | None:
-    """Return an object as it is; None: it is not there, or may not be read."""
+    """Return the live object, or None if it does not exist or access is denied."""
     with suppress(ApiDenied):
         return server.get(resource, namespace, name) if resource is not None else None
     return None
 
 
-def in_version_of(resource: Resource, found: StoredObject) -> StoredObject:
-    """Return an object in the version of its collection. Raises ResourceInvalid where it cannot be translated."""
-    served = as_served(found, resource)
+def in_version_of(resource: Resource, stored: StoredObject) -> StoredObject:
+    """Convert an object to the API version of `resource`. Raises ResourceInvalid if it cannot be converted."""
+    served = as_served(stored, resource)
     if served is None:
-        raise ResourceInvalid(f"cannot convert {found.api_version} to {resource.api_version}")
+        raise ResourceInvalid(f"cannot convert {stored.api_version} to {resource.api_version}")
     return served
 
 
 def over_live(
-    found: StoredObject, live: Document, resource: Resource, server: ObjectServer, *, scaled: bool = False
+    stored: StoredObject, live: Document, resource: Resource, server: ObjectServer, *, scaled: bool = False
 ) -> tuple[Document, Document]:
-    """Return what putting the old state over the live object would make of it, and the live one.
+    """Replace the live object with the stored object in a dry run. Return the result and the live object used.
 
-    Raises ResourceInvalid where it cannot be, ResourceMissing where it went meanwhile.
+    Raises ResourceInvalid if the update is not allowed, and ResourceMissing if the live object has been deleted.
     """
-    served = in_version_of(resource, found)
-    if found.own_kind == "Service":  # of other kinds the second field may be a text
-        addresses = (live.get("spec") or {}).get("clusterIP"), found.body.text(SPEC, CLUSTER_IP)
-        if addresses.count("None") == 1:  # Kubernetes 1.37 panics instead of saying so
+    served = in_version_of(resource, stored)
+    if stored.own_kind == "Service":  # In other kinds, protobuf field 2 may be a string instead of a spec.
+        addresses = (live.get("spec") or {}).get("clusterIP"), stored.body.text(SPEC, CLUSTER_IP)
+        if addresses.count("None") == 1:  # Kubernetes 1.37 panics instead of rejecting this change.
             raise ResourceInvalid("a Service cannot be changed to or from a headless Service")
     for _ in range(_ATTEMPTS):
         body = for_replace(served, live, keeps_replicas=scaled).encoded(api_version=resource.api_version)
-        # It may speak of itself: the selector of a Job has its uid.
-        body = with_new_uids(body, {found.uid: str(live["metadata"]["uid"])})
+        # An object can contain its own UID, for example in a Job's selector.
+        body = with_new_uids(body, {stored.uid: str(live["metadata"]["uid"])})
         try:
-            return server.replace(resource, found.namespace, found.name, body, dry_run=True), live
-        except ResourceConflict:  # a controller has written to it since it was read
-            read_again = server.get(resource, found.namespace, found.name)
-            if read_again is None:
-                raise ResourceMissing(f"{found.identity} no longer exists") from None
-            live = read_again
-    raise ResourceConflict(f"another client keeps modifying {found.identity}")
+            return server.replace(resource, stored.namespace, stored.name, body, dry_run=True), live
+        except ResourceConflict:  # A controller has updated the object since it was read.
+            refreshed = server.get(resource, stored.namespace, stored.name)
+            if refreshed is None:
+                raise ResourceMissing(f"{stored.identity} no longer exists") from None
+            live = refreshed
+    raise ResourceConflict(f"another client keeps modifying {stored.identity}")
 
 
 def compare(
-    found: StoredObject, live: Document, resource: Resource, server: ObjectServer, *, scaled: bool = False
+    stored: StoredObject, live: Document, resource: Resource, server: ObjectServer, *, scaled: bool = False
 ) -> tuple[FieldChange, ...]:
-    """Return what putting the old state over the live object would change. Raises as `over_live`."""
-    return changes_between(*over_live(found, live, resource, server, scaled=scaled))
+    """Return the fields that restoring the stored object would change. See `dry_run_replace` for the errors."""
+    return changes_between(*over_live(stored, live, resource, server, scaled=scaled))
 
 
-def is_scaled(found: StoredObject, server: ObjectServer) -> bool:
-    """Whether an autoscaler decides how many there are."""
+def is_scaled(stored: StoredObject, server: ObjectServer) -> bool:
+    """Return whether a HorizontalPodAutoscaler controls the workload's replica count."""
     resource = server.resources().of_kind("autoscaling", "HorizontalPodAutoscaler")
-    if resource is None or found.own_kind not in ("Deployment", "StatefulSet", "ReplicationController"):
+    if resource is None or stored.own_kind not in ("Deployment", "StatefulSet", "ReplicationController"):
         return False
     try:
-        scalers = list(server.list(resource, found.namespace))
+        scalers = list(server.list(resource, stored.namespace))
     except (ApiDenied, ResourceMissing):
         return False
-    targets = [(each.get("spec") or {}).get("scaleTargetRef") or {} for each in scalers]
-    return any((target.get("kind"), target.get("name")) == (found.kind, found.name) for target in targets)
+    targets = [(scaler.get("spec") or {}).get("scaleTargetRef") or {} for scaler in scalers]
+    return any((target.get("kind"), target.get("name")) == (stored.kind, stored.name) for target in targets)
 
 
 class State(StrEnum):
-    """What became of an object since then."""
+    """How a live object differs from its version in the source."""
 
     CHANGED = "changed"
     DELETED = "deleted"
@@ -124,7 +120,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One object that is not as it was. `problem`: why it could not be compared."""
+    """The difference between an object's stored and live versions. `problem` explains a failed comparison."""
 
     identity: Identity
     state: State
@@ -132,9 +128,9 @@ class Difference:
     problem: str = ""
 
 
-def differences(found: FoundObjects, wanted: Wanted, *, server: ObjectServer) -> Iterator[Difference]:
-    """Yield what differs between the objects of a snapshot and now, in order of their kinds and names."""
-    yield from _Comparison(server, wanted).run(found)
+def differences(matches: FoundObjects, selection: Wanted, *, server: ObjectServer) -> Iterator[Difference]:
+    """Yield the differences between stored and live objects by namespace, kind and name, with new objects last."""
+    yield from _Comparison(server, selection).run(matches)
 
 
 @dataclass(slots=True)
@@ -142,76 +138,80 @@ class _Comparison:
     server: ObjectServer
     wanted: Wanted
     listed: dict[tuple[Resource, str], dict[str, Document] | None] = field(default_factory=dict)
-    """What there is by name; None: it may not be listed."""
+    """Cached live objects by name, for each resource and namespace. The value is None if listing is forbidden."""
 
     def run(self, found: FoundObjects) -> Iterator[Difference]:
         resources = self.server.resources()
-        known = defaultdict[tuple[Resource, str], set[str]](set)
-        for each in sorted(found.objects, key=lambda each: (each.namespace, each.kind, each.name)):
-            resource = resources.of(each)
+        stored_names = defaultdict[tuple[Resource, str], set[str]](set)
+        for stored in sorted(found.objects, key=lambda stored: (stored.namespace, stored.kind, stored.name)):
+            resource = resources.of(stored)
             if resource is None:
-                yield Difference(each.identity, State.UNKNOWN, problem="the API server does not support this kind")
+                yield Difference(stored.identity, State.UNKNOWN, problem="the API server does not support this kind")
                 continue
-            # What is there now is listed in one version, whatever others objects are stored in.
-            known[resources.of_kind(resource.group, resource.kind) or resource, each.namespace].add(each.name)
-            if self._is_passed_over(each):
+            # List each kind in one API version only, even if its objects are stored in several versions.
+            stored_names[resources.of_kind(resource.group, resource.kind) or resource, stored.namespace].add(
+                stored.name
+            )
+            if self._is_passed_over(stored):
                 continue
-            there = self._live(resource, each.namespace)
-            if each.encrypted and (there is None or each.name in there):
-                live = (there or {}).get(each.name)
-                # Its revision may tell that nothing was written since.
-                if live is None or live["metadata"].get("resourceVersion") != str(each.revision):
-                    yield Difference(each.identity, State.UNKNOWN, problem=f"encrypted with {each.encrypted}")
+            listing = self._live(resource, stored.namespace)
+            if stored.encrypted and (listing is None or stored.name in listing):
+                live = (listing or {}).get(stored.name)
+                # An unchanged revision shows that the object is unmodified, even without decryption.
+                if live is None or live["metadata"].get("resourceVersion") != str(stored.revision):
+                    yield Difference(stored.identity, State.UNKNOWN, problem=f"encrypted with {stored.encrypted}")
                 continue
-            if there is None or (each.name in there and not _is_same(each, there[each.name])):
-                yield from self._compared(each, resource)
-            elif each.name not in there:
-                yield Difference(each.identity, State.DELETED)
+            if listing is None or (stored.name in listing and not _is_same(stored, listing[stored.name])):
+                yield from self._compared(stored, resource)
+            elif stored.name not in listing:
+                yield Difference(stored.identity, State.DELETED)
         if self.wanted == Wanted(namespaces=self.wanted.namespaces):
             for resource, namespace in product(resources.listable(), self.wanted.namespaces):
-                known.setdefault((resource, namespace), set())
-        for (resource, namespace), names in known.items():
+                stored_names.setdefault((resource, namespace), set())
+        for (resource, namespace), names in stored_names.items():
             yield from self._created_since(resource, namespace, names)
 
-    def _is_passed_over(self, found: StoredObject) -> bool:
-        """Whether controllers write to it all the time, and nobody asked for its kind."""
-        asked = (*self.wanted.kinds, *(kind for kind, _ in self.wanted.names))
-        is_made = found.own_kind in ("Pod", "ReplicaSet") and found.controller is not None
-        is_quiet = is_made or found.own_kind == "Endpoints" or made_again(found, has_selector=lambda *_: True)
-        return bool(is_quiet) and not any(is_kind(word, found) for word in asked)
+    def _is_passed_over(self, stored: StoredObject) -> bool:
+        """Return whether an object is constantly updated by controllers and its kind was not explicitly requested."""
+        requested_kinds = (*self.wanted.kinds, *(kind for kind, _ in self.wanted.names))
+        is_controlled = stored.own_kind in ("Pod", "ReplicaSet") and stored.controller is not None
+        is_generated = (
+            is_controlled or stored.own_kind == "Endpoints" or made_again(stored, has_selector=lambda *_: True)
+        )
+        return bool(is_generated) and not any(is_kind(kind, stored) for kind in requested_kinds)
 
     def _live(self, resource: Resource, namespace: str) -> dict[str, Document] | None:
-        place = resource, namespace
-        if place not in self.listed:
+        collection = resource, namespace
+        if collection not in self.listed:
             try:
                 rows = list(self.server.list(resource, namespace, only_metadata=True))
-                self.listed[place] = {row["metadata"]["name"]: row for row in rows}
+                self.listed[collection] = {row["metadata"]["name"]: row for row in rows}
             except ResourceMissing:
-                self.listed[place] = {}
+                self.listed[collection] = {}
             except ApiDenied:
-                self.listed[place] = None
-        return self.listed[place]
+                self.listed[collection] = None
+        return self.listed[collection]
 
-    def _compared(self, found: StoredObject, resource: Resource) -> Iterator[Difference]:
+    def _compared(self, stored: StoredObject, resource: Resource) -> Iterator[Difference]:
         try:
-            live = self.server.get(resource, found.namespace, found.name)
+            live = self.server.get(resource, stored.namespace, stored.name)
             if live is None:
-                yield Difference(found.identity, State.DELETED)
+                yield Difference(stored.identity, State.DELETED)
                 return
-            changes = compare(found, live, resource, self.server, scaled=is_scaled(found, self.server))
-        except (ResourceInvalid, ResourceConflict) as error:  # it differs in what cannot be changed
-            yield Difference(found.identity, State.CHANGED, problem=error.message)
+            changes = compare(stored, live, resource, self.server, scaled=is_scaled(stored, self.server))
+        except (ResourceInvalid, ResourceConflict) as error:  # An immutable field differs.
+            yield Difference(stored.identity, State.CHANGED, problem=error.message)
             return
         except ResourceMissing:
-            yield Difference(found.identity, State.DELETED)
+            yield Difference(stored.identity, State.DELETED)
             return
         except (ApiDenied, ApiUnreachable) as error:
             if isinstance(error, ApiUnreachable) and error.is_gone:
                 raise
-            yield Difference(found.identity, State.UNKNOWN, problem=error.message)
+            yield Difference(stored.identity, State.UNKNOWN, problem=error.message)
             return
         if changes:
-            yield Difference(found.identity, State.CHANGED, changes)
+            yield Difference(stored.identity, State.CHANGED, changes)
 
     def _created_since(self, resource: Resource, namespace: str, names: set[str]) -> Iterator[Difference]:
         for name, row in sorted((self._live(resource, namespace) or {}).items()):
@@ -221,68 +221,73 @@ class _Comparison:
                 yield Difference(live.identity, State.CREATED)
 
 
-def _is_same(found: StoredObject, live: Document) -> bool:
+def _is_same(stored: StoredObject, live: Document) -> bool:
     metadata = live["metadata"]
-    return (metadata.get("uid"), metadata.get("resourceVersion")) == (found.uid, str(found.revision))
+    return (metadata.get("uid"), metadata.get("resourceVersion")) == (stored.uid, str(stored.revision))
 
 
 def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dict[Identity, DryRunResult]:
-    """Run what a plan would create through the server, which keeps nothing, and return what it says of each object.
+    """Dry-run each creation in a plan, and return the API server's result for each object.
 
-    While its namespace is missing, an object is tried in another one, whose quota and policies then count. `token` makes a name
-    that nothing has there.
+    If an object's namespace does not exist yet, the object is tested in a substitute namespace, whose quotas and
+    policies apply. `token` is used to generate a unique name in that namespace.
     """
     resources = server.resources()
-    said = dict[Identity, DryRunResult]()
-    missing = {each.identity.name for each in plan if each.action.writes and each.found.own_kind == "Namespace"}
+    results = dict[Identity, DryRunResult]()
+    missing_namespaces = {
+        planned.identity.name for planned in plan if planned.action.writes and planned.found.own_kind == "Namespace"
+    }
     for planned in plan:
-        found = planned.found
+        stored = planned.found
         resource = resources.of(planned.found)
         if planned.action is not ObjectAction.CREATE or planned.is_in_the_way:
             continue
         if resource is None:
-            said[planned.identity] = DryRunResult("dry run skipped, because the object's CRD does not exist yet")
+            results[planned.identity] = DryRunResult("dry run skipped, because the object's CRD does not exist yet")
             continue
-        is_strange = found.namespace in missing
-        if is_strange and found.own_kind == "Service":
-            found = with_new_addresses(found)  # the old one may still have them, until its namespace is gone
-        prepared = as_stranger(found, token=token) if is_strange else for_create(found, living_owners=())
+        uses_substitute = stored.namespace in missing_namespaces
+        if uses_substitute and stored.own_kind == "Service":
+            # The old Service may hold its addresses until its namespace is deleted.
+            stored = with_new_addresses(stored)
+        prepared = as_stranger(stored, token=token) if uses_substitute else for_create(stored, living_owners=())
         body = (as_served(prepared, resource) or prepared).encoded(api_version=resource.api_version)
         try:
-            server.create(resource, STAND_IN if is_strange else found.namespace, body, dry_run=True)
-            said[planned.identity] = DryRunResult("dry run succeeded")
+            server.create(resource, STAND_IN if uses_substitute else stored.namespace, body, dry_run=True)
+            results[planned.identity] = DryRunResult("dry run succeeded")
         except KubernetesError as error:
-            where = f" in namespace {STAND_IN} (the target namespace does not exist yet)" if is_strange else ""
-            said[planned.identity] = DryRunResult(
-                f"dry run failed{where}: {error.message.replace(prepared.name, found.name)}", is_rejected=not is_strange
+            location = f" in namespace {STAND_IN} (the target namespace does not exist yet)" if uses_substitute else ""
+            results[planned.identity] = DryRunResult(
+                f"dry run failed{location}: {error.message.replace(prepared.name, stored.name)}",
+                is_rejected=not uses_substitute,
             )
-    return said
+    return results
 
 
 def changes_if_anew(
-    found: StoredObject, live: Document, resource: Resource, server: ObjectServer
+    stored: StoredObject, live: Document, resource: Resource, server: ObjectServer
 ) -> tuple[FieldChange, ...]:
-    """Return what differs between a live object and the old one, which cannot be put over it; empty where that is not known.
+    """Return the fields that deleting and recreating an object would change, or an empty tuple if they are unknown.
 
-    A Service is not asked about: under another name it would have other addresses.
+    The dry run uses a different name. Services are skipped, because a renamed Service would get different addresses.
     """
-    served = as_served(found, resource)
-    if served is None or found.own_kind == "Service":
+    served = as_served(stored, resource)
+    if served is None or stored.own_kind == "Service":
         return ()
-    stranger = as_stranger(served, token=found.uid, namespace=found.namespace)
+    renamed = as_stranger(served, token=stored.uid, namespace=stored.namespace)
     try:
-        body = stranger.encoded(api_version=resource.api_version)
-        then = server.create(resource, found.namespace, body, dry_run=True)
+        body = renamed.encoded(api_version=resource.api_version)
+        original = server.create(resource, stored.namespace, body, dry_run=True)
     except (ApiDenied, ResourceConflict, ResourceInvalid):
         return ()
-    return changes_between({**then, "metadata": {**then["metadata"], "name": found.name}}, live)
+    return changes_between({**original, "metadata": {**original["metadata"], "name": stored.name}}, live)
 
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """An object as it was. `untranslated`: why its fields have numbers instead of names; empty: they have names.
+    """A stored object, decoded for display.
 
-    `needs_addresses`: it is a Service whose addresses another one has by now, or that the cluster does not have.
+    If `decode_problem` is not empty, it explains why the document has protobuf field numbers instead of names.
+    `needs_addresses` is true for a Service whose addresses are now in use or outside the cluster's ranges.
     """
 
     document: Document
@@ -290,15 +295,15 @@ class Shown:
     needs_addresses: bool = False
 
 
-def show_object(found: StoredObject, server: ObjectServer | None, *, token: str) -> Shown:
-    """Return an object as it was, or what can be read of it without a server. `token`: a word for a name that nothing has.
+def show_object(stored: StoredObject, server: ObjectServer | None, *, token: str) -> Shown:
+    """Decode a stored object for display, falling back to protobuf field numbers if no API server can decode it.
 
-    Raises SnapshotDamaged where its bytes are.
+    `token` is used to generate a unique name for dry runs. Raises SnapshotDamaged if the stored bytes are malformed.
     """
     try:
-        return _shown(found, server, token=token)
+        return _shown(stored, server, token=token)
     except Malformed as error:
-        name = str(found.identity)
+        name = str(stored.identity)
         raise SnapshotDamaged(
             f"the stored object is damaged: {error}",
             subject=name,
@@ -308,134 +313,150 @@ def show_object(found: StoredObject, server: ObjectServer | None, *, token: str)
         ) from error
 
 
-def _shown(found: StoredObject, server: ObjectServer | None, *, token: str) -> Shown:
-    document = document_of(found)
+def _shown(stored: StoredObject, server: ObjectServer | None, *, token: str) -> Shown:
+    document = document_of(stored)
     if document is not None:
         return Shown(document)
     if server is None:
-        return Shown(by_numbers(found), "no API server is configured")
+        return Shown(by_numbers(stored), "no API server is configured")
     try:
-        document = as_manifest(found, _translated(found, server, token=token))
+        document = as_manifest(stored, _translated(stored, server, token=token))
     except KubernetesError as error:
-        return Shown(by_numbers(found), str(error))
-    is_without = found.own_kind == "Service" and "clusterIP" not in document["spec"]
-    if is_without and found.body.text(SPEC, CLUSTER_IP):
-        return Shown(_with_addresses(found, document), needs_addresses=True)
+        return Shown(by_numbers(stored), str(error))
+    lacks_cluster_ip = stored.own_kind == "Service" and "clusterIP" not in document["spec"]
+    if lacks_cluster_ip and stored.body.text(SPEC, CLUSTER_IP):
+        return Shown(_with_addresses(stored, document), needs_addresses=True)
     return Shown(document)
 
 
-def _translated(found: StoredObject, server: ObjectServer, *, token: str) -> Document:
-    """Return an object as a server has it. Raises KubernetesError where it does not."""
-    resource = server.resources().of(found)
-    served = as_served(found, resource) if resource is not None else None
+def _translated(stored: StoredObject, server: ObjectServer, *, token: str) -> Document:
+    """Decode an object through a dry run on the API server. Raises KubernetesError on failure.
+
+    An object that still exists is decoded with an update. A deleted object is decoded by creating it under a unique
+    name in a substitute namespace, because its own namespace may no longer exist. The caller removes the fields that
+    the dry run adds.
+    """
+    resource = server.resources().of(stored)
+    served = as_served(stored, resource) if resource is not None else None
     if resource is None or served is None:
-        raise ResourceInvalid(f"the API server does not support {found.kind} in {found.api_version}")
-    live = server.get(resource, found.namespace, found.name)
+        raise ResourceInvalid(f"the API server does not support {stored.kind} in {stored.api_version}")
+    live = server.get(resource, stored.namespace, stored.name)
     if live is not None and "deletionTimestamp" not in live["metadata"]:
         try:
             return _read_by_server(served, live, resource, server)
-        except (ResourceInvalid, ResourceMissing):  # it differs in what cannot be changed, or went meanwhile
+        except (ResourceInvalid, ResourceMissing):  # An immutable field differs, or the object was just deleted.
             pass
-    how = _DELETED.get(found.own_kind, _created)
+    decode = _DELETED.get(stored.own_kind, _created)
     try:
-        document = how(served, resource, server, token, STAND_IN)
-    except ApiDenied:  # a person may have rights in one namespace alone
-        if not found.namespace:
+        document = decode(served, resource, server, token, STAND_IN)
+    except ApiDenied:  # The user may have permissions only in the object's namespace.
+        if not stored.namespace:
             raise
-        document = how(served, resource, server, token, found.namespace)
+        document = decode(served, resource, server, token, stored.namespace)
     return {name: value for name, value in document.items() if name != "status"}
 
 
-def _created(found: StoredObject, resource: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
-    """Its metadata are known without a server, so nothing but another name is sent of them."""
-    place = namespace if found.namespace else ""
-    if found.own_kind == "Job":
-        found = as_stranger(found, token=token, namespace=namespace)
-    elif not found.body.is_json:
-        metadata = _named(token, place)
-        found = found.with_body(Body(rewritten(found.body.content, (METADATA.number,), lambda _: metadata)))
-    return server.create(resource, place, found.encoded(api_version=resource.api_version), dry_run=True)
+def _created(stored: StoredObject, resource: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
+    """Decode an object with a dry-run create. Its metadata can be decoded locally, so a placeholder is sent."""
+    target_namespace = namespace if stored.namespace else ""
+    if stored.own_kind == "Job":
+        stored = as_stranger(stored, token=token, namespace=namespace)
+    elif not stored.body.is_json:
+        metadata = _named(token, target_namespace)
+        stored = stored.with_body(Body(rewritten(stored.body.content, (METADATA.number,), lambda _: metadata)))
+    return server.create(resource, target_namespace, stored.encoded(api_version=resource.api_version), dry_run=True)
 
 
 def _named(token: str, namespace: str) -> bytes:
     return encoded_field(NAME.number, f"etcd-dr-{token}") + encoded_field(NAMESPACE.number, namespace)
 
 
-def _pod(found: StoredObject, _: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
-    """Read a pod as the template of one: a pod itself would need its account and its priority class, and get a new token."""
+def _pod(stored: StoredObject, _: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
+    """Decode a pod as a PodTemplate.
+
+    Creating an actual pod would require its ServiceAccount and PriorityClass, and would inject a new token.
+    """
     resource = server.resources().of_kind("", "PodTemplate")
     if resource is None:
         raise ResourceInvalid("the API server does not support PodTemplate")
-    spec = next(found.body.without(SPEC, Step(34, "ephemeralContainers")).parts(SPEC))
+    spec = next(stored.body.without(SPEC, Step(34, "ephemeralContainers")).parts(SPEC))
     if spec.is_json:
         raise ResourceInvalid("the pod is not stored in protobuf format")
     raw = encoded_field(1, _named(token, namespace)) + encoded_field(2, encoded_field(2, spec.content))
-    made = server.create(resource, namespace, resource.holding(raw).encoded(), dry_run=True)
-    return {"apiVersion": "v1", "kind": "Pod", "spec": made["template"]["spec"]}
+    created = server.create(resource, namespace, resource.holding(raw).encoded(), dry_run=True)
+    return {"apiVersion": "v1", "kind": "Pod", "spec": created["template"]["spec"]}
 
 
-def _job(found: StoredObject, resource: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
-    """The server writes the uid and the name of a Job into it: those of then are put back."""
-    document = _created(found, resource, server, token, namespace)
-    labels = found.body.entries(SPEC, TEMPLATE, METADATA, LABELS)
-    chosen = found.body.entries(SPEC, Step(4, "selector"), Step(1, "matchLabels"))
+def _job(stored: StoredObject, resource: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
+    """Decode a Job and restore its original selector and labels, which the server derives from the UID and name."""
+    document = _created(stored, resource, server, token, namespace)
+    labels = stored.body.entries(SPEC, TEMPLATE, METADATA, LABELS)
+    match_labels = stored.body.entries(SPEC, Step(4, "selector"), Step(1, "matchLabels"))
     template = document["spec"]["template"]
     template = {**template, "metadata": {**template["metadata"], "labels": labels}}
-    return {**document, "spec": {**document["spec"], "selector": {"matchLabels": chosen}, "template": template}}
+    return {**document, "spec": {**document["spec"], "selector": {"matchLabels": match_labels}, "template": template}}
 
 
-def _service(found: StoredObject, resource: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
-    """Leave out the addresses where they are not to be had. Older servers do not notice that in a dry run."""
-    if not _is_taken(found, resource, server):
+def _service(stored: StoredObject, resource: Resource, server: ObjectServer, token: str, namespace: str) -> Document:
+    """Decode a Service, omitting its addresses if they are unavailable.
+
+    Conflicts are checked explicitly, because older API servers do not detect them in a dry run.
+    """
+    if not _is_taken(stored, resource, server):
         try:
-            return _created(found, resource, server, token, namespace)
+            return _created(stored, resource, server, token, namespace)
         except ResourceInvalid:
             pass
-    document = _created(with_new_addresses(found), resource, server, token, namespace)
-    read: Document = with_new_addresses(found.with_body(Body(document))).body.content
-    return read
+    document = _created(with_new_addresses(stored), resource, server, token, namespace)
+    without_addresses: Document = with_new_addresses(stored.with_body(Body(document))).body.content
+    return without_addresses
 
 
-def _is_taken(found: StoredObject, resource: Resource, server: ObjectServer) -> bool:
-    """Whether another Service has an address or a node port of this one."""
-    own = {found.body.text(SPEC, CLUSTER_IP), *found.body.numbers(SPEC, *NODE_PORTS)} - {"", "None", 0}
+def _is_taken(stored: StoredObject, resource: Resource, server: ObjectServer) -> bool:
+    """Return whether a live Service uses the stored Service's cluster IP or one of its node ports."""
+    addresses = {stored.body.text(SPEC, CLUSTER_IP), *stored.body.numbers(SPEC, *NODE_PORTS)} - {"", "None", 0}
     try:
-        specs = [each.get("spec") or {} for each in server.list(resource)]
+        specs = [service.get("spec") or {} for service in server.list(resource)]
     except ApiDenied:
         return False
     ports = (port.get("nodePort") for spec in specs for port in spec.get("ports") or ())
-    return not own.isdisjoint((*(spec.get("clusterIP") for spec in specs), *ports))
+    return not addresses.isdisjoint((*(spec.get("clusterIP") for spec in specs), *ports))
 
 
-def _with_addresses(found: StoredObject, document: Document) -> Document:
-    """Return a Service with the addresses that it had."""
+def _with_addresses(stored: StoredObject, document: Document) -> Document:
+    """Return a Service document with the stored cluster IPs and node ports filled in."""
     spec = dict(document["spec"])
-    spec["clusterIP"] = found.body.text(SPEC, CLUSTER_IP)
-    if several := found.body.texts(SPEC, CLUSTER_IPS):
-        spec["clusterIPs"] = list(several)
-    node_ports = [next(iter(port.numbers(NODE_PORTS[1])), 0) for port in found.body.parts(SPEC, NODE_PORTS[0])]
-    named = zip(spec.get("ports") or (), node_ports, strict=False)
-    spec["ports"] = [{**port, **({"nodePort": number} if number else {})} for port, number in named]
+    spec["clusterIP"] = stored.body.text(SPEC, CLUSTER_IP)
+    if cluster_ips := stored.body.texts(SPEC, CLUSTER_IPS):
+        spec["clusterIPs"] = list(cluster_ips)
+    node_ports = [next(iter(port.numbers(NODE_PORTS[1])), 0) for port in stored.body.parts(SPEC, NODE_PORTS[0])]
+    ports = zip(spec.get("ports") or (), node_ports, strict=False)
+    spec["ports"] = [{**port, **({"nodePort": number} if number else {})} for port, number in ports]
     return {**document, "spec": spec}
 
 
 _DELETED = {"Job": _job, "Pod": _pod, "Service": _service}
-"""How a deleted object of a kind is read, where it is not simply created in a dry run."""
+"""Decoders for the kinds of deleted objects that need more than a plain dry-run create."""
 
 
-def _read_by_server(found: StoredObject, live: Document, resource: Resource, server: ObjectServer) -> Document:
-    """Return an object as a server reads it. The status is written by another door, and would be that of now."""
+def _read_by_server(stored: StoredObject, live: Document, resource: Resource, server: ObjectServer) -> Document:
+    """Decode an object with a dry-run update.
+
+    An update returns the live status, so the stored status is decoded separately through the status subresource.
+    """
     for _ in range(_ATTEMPTS):
-        document, live = over_live(found, live, resource, server)
+        document, live = over_live(stored, live, resource, server)
         document = {name: value for name, value in document.items() if name != "status" and value is not None}
         if not resource.has_status:
             return document
-        encoded = for_replace(found, live).encoded(api_version=resource.api_version)
+        encoded = for_replace(stored, live).encoded(api_version=resource.api_version)
         try:
-            written = server.replace(resource, found.namespace, found.name, encoded, dry_run=True, status=True)
+            written = server.replace(resource, stored.namespace, stored.name, encoded, dry_run=True, status=True)
         except ApiDenied:
             return document
-        except ResourceConflict:  # a controller has written to it since it was read
+        except ResourceConflict:  # A controller has updated the object since it was read.
             continue
-        return {**document, **({"status": written["status"]} if written.get("status") else {})}
+        if written.get("status"):
+            document["status"] = written["status"]
+        return document
     return document

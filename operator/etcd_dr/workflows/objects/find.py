@@ -1,11 +1,8 @@
-"""Pick objects in what one etcd, or a copy of it, has: as they are, as they were before their deletion, and all their
-versions.
+"""Find live objects, deleted objects and object versions in an etcd member or a database file.
 
-Most etcds hold one Kubernetes cluster. Where several share one, each has a prefix, and objects of one are never those
-of another.
-- A cluster is known by the uid of its namespace `kube-system`, to its API server, too.
-- A member is not asked for all of its keys: whatever was changed in its last minutes leads to the prefixes that are in
-  use.
+Several Kubernetes clusters can share one etcd, each under its own key prefix. Their objects are never mixed. A cluster
+is identified by the UID of its `kube-system` namespace, which its API server also reports. On a live member, prefixes
+are discovered from recent changes, to avoid listing all keys.
 """
 
 from __future__ import annotations
@@ -15,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import Self, TypeVar
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import (
@@ -44,112 +41,111 @@ from etcd_dr.domain.objects.deletions import (
 from etcd_dr.domain.objects.stored import Identity, StoredObject, is_mark, read_object
 from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.errors import UsageError
-
-if TYPE_CHECKING:
-    from etcd_dr.ports.etcd import DatabaseHistory, KeyHistory
-
+from etcd_dr.ports.etcd import DatabaseHistory, KeyHistory
 
 OpenValue = Callable[[bytes, bytes], bytes]
-"""Decrypts the value of a key; what it cannot open, or need not, comes back as it was."""
+"""A function that decrypts a key's value. It returns the value unchanged if it is unencrypted or undecryptable."""
 
 _MOST_PREFIXES = 300
 _MOST_NAMED = 5
 _MOST_PICKED = 100_000
-"""So many records wait until the clusters are known; each takes 350 bytes."""
+"""The maximum number of records to buffer while clusters are being discovered. Each takes 350 bytes."""
 _SUPPORT = ("namespaces", DEFINITIONS)
 _SUPPORT_FOLDERS = tuple(f"/{resource}/".encode() for resource in _SUPPORT)
 
 
 def as_it_is(_key: bytes, value: bytes) -> bytes:
-    """Open nothing."""
     return value
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectHistory:
-    """The objects of one cluster, in `source`; where its `keys` are not known, those of any."""
+    """A view of one Kubernetes cluster's objects in a key history. By default, `keys` matches every cluster."""
 
     source: KeyHistory
     open_value: OpenValue = as_it_is
     keys: ClusterKeys = ANY_PREFIX
     uid: str = ""
-    """Of the namespace kube-system, by which the cluster is known; empty where it cannot be read."""
+    """The UID of the cluster's `kube-system` namespace, or an empty string if it cannot be read."""
 
     def place_of(self, key: bytes) -> KeyPlace | None:
-        """Return what a key says; None for one that is of no object of this cluster."""
+        """Parse an etcd key, or return None if it is not the key of an object in this cluster."""
         return self.keys.place_of(key)
 
     def read(self, version: KeyVersion) -> StoredObject | None:
-        """Return the object that a version is; None for a deletion, and for what is no object of this cluster."""
-        if self.keys.place_of(version.key) is None:  # nothing of another cluster is decrypted with keys of this one
+        """Decode a key version, or return None if it is a deletion or not an object in this cluster."""
+        # Never use this cluster's encryption keys on another cluster's data.
+        if self.keys.place_of(version.key) is None:
             return None
         value = self.open_value(version.key, version.value or b"")
         return read_object(version.key, value, revision=version.revision, keys=self.keys)
 
     def at(self, wanted: Mapping[bytes, int]) -> Iterator[tuple[bytes, StoredObject]]:
-        """Yield the objects of these keys as they were at revisions of their own. Raises RevisionUnavailable."""
+        """Yield each key with its object at the requested revision. Raises RevisionUnavailable if it was compacted."""
         for key, version in sorted(self.source.at(wanted).items()):
-            if (found := self.read(version)) is not None:
-                yield key, found
+            if (stored := self.read(version)) is not None:
+                yield key, stored
 
     def clusters(self, *, named: str | None = None) -> tuple[Self, ...]:
-        """Return the same of each cluster that is known here, in the order of their prefixes; empty: of none anything is known.
+        """Return a view of each Kubernetes cluster that is detected in the source, sorted by prefix.
 
-        `named` is the prefix of one whose API server may be gone for longer than a member remembers.
+        `explicit_prefix` is always checked, because a cluster whose API server is down may have no recent changes.
         """
         return self.clusters_of(self._marks(named))
 
     def clusters_of(self, marks: Mapping[bytes, KeyVersion]) -> tuple[Self, ...]:
-        """Return the same of each cluster that these keys are marks of."""
-        own = [key for key, version in marks.items() if is_mark(key, version.value or b"")]
-        return tuple(replace(self, keys=keys, uid=self._uid(keys, marks)) for keys in keys_of_each(prefixes_among(own)))
+        """Return a view of each cluster that the given marker keys identify."""
+        marker_keys = [key for key, version in marks.items() if is_mark(key, version.value or b"")]
+        return tuple(
+            replace(self, keys=keys, uid=self._uid(keys, marks)) for keys in keys_of_each(prefixes_among(marker_keys))
+        )
 
-    def _uid(self, keys: ClusterKeys, marks: Mapping[bytes, KeyVersion]) -> str:
+    def _uid(self, keys: ClusterKeys, markers: Mapping[bytes, KeyVersion]) -> str:
         key = (keys.prefix or "").encode() + SYSTEM_NAMESPACE
-        value = self.open_value(key, marks[key].value or b"") if key in marks else b""
-        found = read_object(key, value, keys=keys)
-        return found.uid if found is not None else ""
+        value = self.open_value(key, markers[key].value or b"") if key in markers else b""
+        stored = read_object(key, value, keys=keys)
+        return stored.uid if stored is not None else ""
 
-    def _marks(self, named: str | None) -> Mapping[bytes, KeyVersion]:
-        """Return the marks of the clusters of which something was written since the last compaction, and of the one that is named."""
-        marks: dict[bytes, KeyVersion] = {}
-        known: set[bytes] = set()
+    def _marks(self, explicit_prefix: str | None) -> Mapping[bytes, KeyVersion]:
+        """Return the marker keys of the cluster at `explicit_prefix` and of clusters written since the compaction."""
+        markers: dict[bytes, KeyVersion] = {}
+        cluster_prefixes: set[bytes] = set()
         tried: set[bytes] = set()
 
-        def look_below(prefix: bytes) -> None:
+        def probe_prefix(prefix: bytes) -> None:
             tried.add(prefix)
-            found = self.source.at(dict.fromkeys(marks_below(prefix), self.source.revision))
-            if len(found) == len(MARKS):
-                marks.update(found)
-                known.add(prefix)
+            versions = self.source.at(dict.fromkeys(marks_below(prefix), self.source.revision))
+            if len(versions) == len(MARKS):
+                markers.update(versions)
+                cluster_prefixes.add(prefix)
 
-        if named is not None:
-            look_below(normal_prefix(named).encode())
+        if explicit_prefix is not None:
+            probe_prefix(normal_prefix(explicit_prefix).encode())
         folders: set[bytes] = set()
         for change in self.source.changes():
             folder = change.key[: change.key.rfind(b"/")]
             if folder in folders:
                 continue
             folders.add(folder)
-            for prefix in possible_prefixes(change.key, known):
+            for prefix in possible_prefixes(change.key, cluster_prefixes):
                 if prefix not in tried and len(tried) < _MOST_PREFIXES:
-                    look_below(prefix)
-        return marks
+                    probe_prefix(prefix)
+        return markers
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectDatabase(ObjectHistory):
-    """The same for a database that was copied, whose living objects can be read in one go."""
+    """An `ObjectHistory` backed by a database file, which allows reading all live objects in one pass."""
 
     source: DatabaseHistory
 
     def live(self, *, which: Callable[[bytes], bool] = lambda _: True) -> Iterator[tuple[bytes, StoredObject]]:
-        """Yield the objects that are alive, with their keys, of which `which` picks."""
+        """Yield the key and object for each live key that passes `key_filter`."""
         for key, record in self.source.live():
-            if which(key) and (found := self.read(KeyVersion.parse(record))) is not None:
-                yield key, found
+            if which(key) and (stored := self.read(KeyVersion.parse(record))) is not None:
+                yield key, stored
 
-    def _marks(self, _named: str | None) -> Mapping[bytes, KeyVersion]:
+    def _marks(self, _explicit_prefix: str | None) -> Mapping[bytes, KeyVersion]:
         return {key: KeyVersion.parse(record) for key, record in self.source.live() if key.endswith(MARKS)}
 
 
@@ -158,9 +154,10 @@ Objects = TypeVar("Objects", bound=ObjectHistory)
 
 @dataclass(frozen=True, slots=True)
 class ClusterChoice:
-    """Which cluster is meant where an etcd holds several: that of a prefix, else the one that an API server serves.
+    """Selects one of the Kubernetes clusters that share an etcd, by `prefix` or else by the API server's identity.
 
-    `server_uid` asks that server for the uid of its cluster, and is called only where it matters; empty: it is not known.
+    `server_uid` returns the API server's cluster UID, or an empty string if it is unknown. It is called only if the
+    choice is otherwise ambiguous.
     """
 
     prefix: str | None = None
@@ -168,24 +165,24 @@ class ClusterChoice:
     server_uid: Callable[[], str] = lambda: ""
 
     def history(self, source: KeyHistory) -> ObjectHistory:
-        """Return what a member knows of the cluster. Raises UsageError where it is not clear which one is meant."""
-        whole = ObjectHistory(source, self.open_value)
-        return self._choose(whole, whole.clusters(named=self.prefix))
+        """Return the selected cluster's view of a key history. Raises UsageError if no single cluster matches."""
+        unscoped = ObjectHistory(source, self.open_value)
+        return self._choose(unscoped, unscoped.clusters(named=self.prefix))
 
     def database(self, source: DatabaseHistory) -> ObjectDatabase:
-        """Return what a database has of the cluster. Raises likewise."""
-        whole = ObjectDatabase(source, self.open_value)
-        return self._choose(whole, whole.clusters())
+        """Return the selected cluster's view of a database. Raises UsageError if no single cluster matches."""
+        unscoped = ObjectDatabase(source, self.open_value)
+        return self._choose(unscoped, unscoped.clusters())
 
     def histories(self, source: KeyHistory) -> Sequence[ObjectHistory]:
-        """Return what a member knows of each cluster, or only of the one whose prefix was named."""
-        whole = ObjectHistory(source, self.open_value)
-        return self._listed(whole, whole.clusters(named=self.prefix))
+        """Return a view of every cluster in a key history, or only of the cluster at `prefix` if that is set."""
+        unscoped = ObjectHistory(source, self.open_value)
+        return self._listed(unscoped, unscoped.clusters(named=self.prefix))
 
     def databases(self, source: DatabaseHistory) -> Sequence[ObjectDatabase]:
-        """Return what a database has of each, likewise."""
-        whole = ObjectDatabase(source, self.open_value)
-        return self._listed(whole, whole.clusters())
+        """Return a view of every cluster in a database, or only of the cluster at `prefix` if that is set."""
+        unscoped = ObjectDatabase(source, self.open_value)
+        return self._listed(unscoped, unscoped.clusters())
 
     def living(
         self,
@@ -195,166 +192,186 @@ class ClusterChoice:
         unread: Callable[[bytes], object] = lambda _: None,
         most_picked: int = _MOST_PICKED,
     ) -> Iterator[tuple[ObjectDatabase, StoredObject]]:
-        """Yield the living objects that `which` picks by their keys, each with its cluster, of the same clusters.
+        """Yield the cluster and object for each live key that passes `key_filter`, in the clusters of `databases`.
 
-        `unread` is given the key of each that cannot be read. The database is gone through once, for the clusters and the objects;
-        where more than `most_picked` are picked, a second time for these.
+        `on_unreadable` receives the key of each object that cannot be decoded. The database is scanned once for both
+        clusters and objects, or twice if more than `max_buffered` keys match.
         """
-        marks: dict[bytes, KeyVersion] = {}
-        picked: list[tuple[bytes, memoryview]] | None = []
+        markers: dict[bytes, KeyVersion] = {}
+        buffered: list[tuple[bytes, memoryview]] | None = []
         for key, record in source.live():
             if key.endswith(MARKS):
-                marks[key] = KeyVersion.parse(record)
-            if picked is not None and which(key):
-                picked.append((key, record))
-                picked = picked if len(picked) <= most_picked else None
-        whole = ObjectDatabase(source, self.open_value)
-        clusters = self._listed(whole, whole.clusters_of(marks))
-        for key, record in (each for each in source.live() if which(each[0])) if picked is None else picked:
-            objects = next((each for each in clusters if each.place_of(key) is not None), None)
+                markers[key] = KeyVersion.parse(record)
+            if buffered is not None and which(key):
+                buffered.append((key, record))
+                if len(buffered) > most_picked:
+                    buffered = None
+        unscoped = ObjectDatabase(source, self.open_value)
+        clusters = self._listed(unscoped, unscoped.clusters_of(markers))
+
+        records = (entry for entry in source.live() if which(entry[0])) if buffered is None else buffered
+        for key, record in records:
+            objects = next((cluster for cluster in clusters if cluster.place_of(key) is not None), None)
             if objects is None:
                 continue
-            if (found := objects.read(KeyVersion.parse(record))) is not None:
-                yield objects, found
-            elif objects.keys.prefix is not None or is_usual(key):  # else it may be no object at all
+            if (stored := objects.read(KeyVersion.parse(record))) is not None:
+                yield objects, stored
+            elif objects.keys.prefix is not None or is_usual(key):  # Other keys may not be Kubernetes objects.
                 unread(key)
 
-    def _listed(self, whole: Objects, clusters: Sequence[Objects]) -> Sequence[Objects]:
-        return clusters if self.prefix is None and len(clusters) > 1 else [self._choose(whole, clusters)]
+    def _listed(self, unscoped: Objects, clusters: Sequence[Objects]) -> Sequence[Objects]:
+        return clusters if self.prefix is None and len(clusters) > 1 else [self._choose(unscoped, clusters)]
 
-    def _choose(self, whole: Objects, clusters: Sequence[Objects]) -> Objects:
+    def _choose(self, unscoped: Objects, clusters: Sequence[Objects]) -> Objects:
         if self.prefix is not None:
             prefix = normal_prefix(self.prefix)
-            found = next((each for each in clusters if each.keys.prefix == prefix), None)
-            if found is None and clusters:
+            match = next((cluster for cluster in clusters if cluster.keys.prefix == prefix), None)
+            if match is None and clusters:
                 raise _not_one_of(clusters, f"no Kubernetes cluster in this etcd database uses the prefix {prefix}")
-            return found or replace(whole, keys=ClusterKeys(prefix))
+            return match or replace(unscoped, keys=ClusterKeys(prefix))
         if len(clusters) < 2:
-            return clusters[0] if clusters else whole
+            return clusters[0] if clusters else unscoped
         uid = self.server_uid()
-        served = next((each for each in clusters if uid and each.uid == uid), None)
+        served = next((cluster for cluster in clusters if uid and cluster.uid == uid), None)
         if served is None:
             raise _not_one_of(clusters, f"{len(clusters)} Kubernetes clusters share this etcd database")
         return served
 
 
-def _not_one_of(clusters: Sequence[ObjectHistory], why: str) -> UsageError:
-    named = [f"--etcd-prefix {shlex.quote(each.keys.prefix or '/')}" for each in clusters[:_MOST_NAMED]]
+def _not_one_of(clusters: Sequence[ObjectHistory], message: str) -> UsageError:
+    flags = [f"--etcd-prefix {shlex.quote(cluster.keys.prefix or '/')}" for cluster in clusters[:_MOST_NAMED]]
     more = f" (and {len(clusters) - _MOST_NAMED} more)" if len(clusters) > _MOST_NAMED else ""
-    return UsageError(why, next_step=f"Select a cluster with {' or '.join(named)}{more}.")
+    return UsageError(message, next_step=f"Select a cluster with {' or '.join(flags)}{more}.")
 
 
 @dataclass(frozen=True, slots=True)
 class FoundObjects:
-    """Objects that are meant, and the namespaces and definitions that they may need.
-
-    `deletions` says when each went.
-    """
+    """The objects that match a selection, with the namespaces and CRDs that restoring them may require."""
 
     objects: tuple[StoredObject, ...]
     support: tuple[StoredObject, ...] = ()
     deletions: Mapping[int, ObjectDeletion] = field(default_factory=dict)
-    """By the place of the object in `objects`."""
+    """The details of each object's deletion, keyed by its index in `objects`."""
     owned: frozenset[Identity] = frozenset()
-    """Those of `objects` that only belong to others that were named: they come back where they are missing."""
+    """The objects that are included only because their owner was requested. They are restored only if missing."""
 
 
-def find_live(database: ObjectDatabase, wanted: Wanted) -> FoundObjects:
-    """Return the objects that are alive, with the namespaces and definitions that a restore may need."""
+def find_live(database: ObjectDatabase, selection: Wanted) -> FoundObjects:
+    """Return the selected live objects, with the namespaces and CRDs that a restore may need."""
     objects: list[StoredObject] = []
-    support: list[StoredObject] = []
-    for key, found in database.live(which=lambda key: wanted.may_have(key) or _is_support(database, key)):
-        if wanted.has(found):
-            objects.append(found)
+    prerequisites: list[StoredObject] = []
+    for key, stored in database.live(which=lambda key: selection.may_have(key) or _is_support(database, key)):
+        if selection.has(stored):
+            objects.append(stored)
         if _is_support(database, key):
-            support.append(found)
-    return FoundObjects(tuple(objects), tuple(support))
+            prerequisites.append(stored)
+    return FoundObjects(tuple(objects), tuple(prerequisites))
 
 
-def find_deleted(history: ObjectHistory, wanted: Wanted) -> FoundObjects:
-    """Return the objects that vanished since the last compaction, as they were before, and those that were made again.
+def find_deleted(history: ObjectHistory, selection: Wanted) -> FoundObjects:
+    """Return the pre-deletion state of the objects deleted since the last compaction, even if they were recreated.
 
-    Raises RevisionUnavailable where a compaction came in between.
+    Raises RevisionUnavailable if etcd is compacted during the read.
     """
-    known = recent_deletions(history.source.changes(), keys=history.keys).deletions
-    known = {**known, **_about_to_go(history, known)}
-    # What belonged to a named object may have any name.
-    asked = {
-        key: each.before
-        for key, each in known.items()
-        if wanted.names or wanted.may_have(key) or _is_support(history, key)
+    recent = recent_deletions(history.source.changes(), keys=history.keys).deletions
+    recent = {**recent, **_about_to_go(history, recent)}
+    # Dependents of a requested object can have any name, so they cannot be filtered by key.
+    revisions = {
+        key: deletion.before
+        for key, deletion in recent.items()
+        if selection.names or selection.may_have(key) or _is_support(history, key)
     }
     objects: list[StoredObject] = []
-    support: list[StoredObject] = []
+    prerequisites: list[StoredObject] = []
     others: dict[bytes, StoredObject] = {}
     deletions: dict[int, ObjectDeletion] = {}
-    for key, found in history.at(asked):
-        # Where the deletion began before all that is known here, the object is as it was on its way out. One that has hung
-        # there for long was meant to go, unless it is named.
-        is_recent = not found.is_going or known[key].ended or wanted.names
-        if is_recent and wanted.has(found):
-            deletions[len(objects)] = known[key]
-            objects.append(found)
+    for key, stored in history.at(revisions):
+        # If the deletion started before the available history, only the terminating state is known. An object that has
+        # been terminating for that long is assumed to be deleted on purpose, unless it is requested by name.
+        is_recent = not stored.is_going or recent[key].ended or selection.names
+        if is_recent and selection.has(stored):
+            deletions[len(objects)] = recent[key]
+            objects.append(stored)
         else:
-            others[key] = found
+            others[key] = stored
         if _is_support(history, key):
-            support.append(found)
-    owned = _owned_by(objects, others.items()) if wanted.names else {}
+            prerequisites.append(stored)
+    owned = _owned_by(objects, others.items()) if selection.names else {}
     for key, owner in owned.items():
-        deletions[len(objects)] = replace(known[key], went_with=known[key].went_with or owner)
+        deletions[len(objects)] = replace(recent[key], went_with=recent[key].went_with or owner)
         objects.append(others[key])
-    return FoundObjects(tuple(objects), tuple(support), deletions, frozenset(others[key].identity for key in owned))
-
-
-def find_at(history: ObjectHistory, wanted: Wanted, revision: int) -> FoundObjects:
-    """Return the objects as they were at a revision that the history covers. Raises RevisionUnavailable where a compaction came
-    in between."""
-    keys = chain(history.source.keys(), (change.key for change in history.source.changes()))
-    asked = {key: revision for key in keys if wanted.may_have(key) or _is_support(history, key)}
-    found = [each for _, each in history.at(asked)]
     return FoundObjects(
-        tuple(each for each in found if wanted.has(each)), tuple(each for each in found if holds_others(each))
+        tuple(objects), tuple(prerequisites), deletions, frozenset(others[key].identity for key in owned)
     )
 
 
+def find_at(history: ObjectHistory, selection: Wanted, revision: int) -> FoundObjects:
+    """Return the selected objects at a revision. Raises RevisionUnavailable if the revision has been compacted."""
+    keys = chain(history.source.keys(), (change.key for change in history.source.changes()))
+    revisions = {key: revision for key in keys if selection.may_have(key) or _is_support(history, key)}
+    objects = [stored for _, stored in history.at(revisions)]
+    return FoundObjects(
+        tuple(stored for stored in objects if selection.has(stored)),
+        tuple(stored for stored in objects if holds_others(stored)),
+    )
+
+
+@dataclass(slots=True)
+class _OwnedObject:
+    key: bytes
+    uid: str
+    name: str
+    owner_uids: list[str]
+
+
 def _owned_by(owners: Iterable[StoredObject], others: Iterable[tuple[bytes, StoredObject]]) -> dict[bytes, str]:
-    """Return the keys of what belongs to these objects, and of what belongs to that, each with the name of its owner.
+    """Map the key of each direct or indirect dependent of `owners` to the name of its owner.
 
-    The garbage collector takes all of it along with them.
+    The Kubernetes garbage collector deletes these objects together with their owners.
     """
-    taken = {each.uid: str(each.identity) for each in owners if each.uid}
-    links = [
-        (key, each.uid, str(each.identity), [owner.uid for owner in each.owners])
-        for key, each in (others if taken else ())
-        if each.owners and each.uid not in taken
+    owner_names = {owner.uid: str(owner.identity) for owner in owners if owner.uid}
+    if not owner_names:
+        return {}
+    candidates = [
+        _OwnedObject(key, stored.uid, str(stored.identity), [owner.uid for owner in stored.owners])
+        for key, stored in others
+        if stored.owners and stored.uid not in owner_names
     ]
-    found: dict[bytes, str] = {}
-    while more := [link for link in links if link[0] not in found and not taken.keys().isdisjoint(link[3])]:
-        found |= {key: next(taken[uid] for uid in uids if uid in taken) for key, _, _, uids in more}
-        taken |= {uid: name for _, uid, name, _ in more}
-    return found
+
+    dependents: dict[bytes, str] = {}
+    while True:
+        children = [
+            candidate
+            for candidate in candidates
+            if candidate.key not in dependents and not owner_names.keys().isdisjoint(candidate.owner_uids)
+        ]
+        if not children:
+            return dependents
+        for child in children:
+            dependents[child.key] = next(owner_names[uid] for uid in child.owner_uids if uid in owner_names)
+        owner_names |= {child.uid: child.name for child in children}
 
 
-def _about_to_go(history: ObjectHistory, known: Mapping[bytes, ObjectDeletion]) -> dict[bytes, ObjectDeletion]:
-    """Return what is still there, and goes with a namespace or a definition whose own deletion has begun.
+def _about_to_go(history: ObjectHistory, deletions: Mapping[bytes, ObjectDeletion]) -> dict[bytes, ObjectDeletion]:
+    """Return the expected deletions of objects that still exist but whose namespace or CRD is terminating.
 
-    Kubernetes begins some seconds later to delete what is in them, and may be held up by an API that does not answer.
+    Kubernetes starts deleting these objects a few seconds later, and an unresponsive API can delay it further.
     """
-    going = {key: each for key, each in known.items() if each.is_going}
-    holders = holders_among(going, history.keys)
-    found = dict[bytes, ObjectDeletion]()
+    terminating = {key: deletion for key, deletion in deletions.items() if deletion.is_going}
+    holders = holders_among(terminating, history.keys)
+    pending = dict[bytes, ObjectDeletion]()
     for key in history.source.keys() if holders else ():
-        place = history.place_of(key)
-        if place is None or place.own_resource in NOISE or (key in known and not known[key].is_back):
+        parsed_key = history.place_of(key)
+        if parsed_key is None or parsed_key.own_resource in NOISE or (key in deletions and not deletions[key].is_back):
             continue
-        for holder, went_with in islice(taken_along_by(place, holders), 1):
-            found[key] = replace(holder, key=key, went_with=went_with)
-    return found
+        for holder, deleted_with in islice(taken_along_by(parsed_key, holders), 1):
+            pending[key] = replace(holder, key=key, went_with=deleted_with)
+    return pending
 
 
 @dataclass(frozen=True, slots=True)
 class VersionOf:
-    """One version of an object; `found` None: it was deleted then. `writes` counts them since it was created."""
+    """One version of an object. `stored` is None for a deletion, and `writes` counts the writes since creation."""
 
     revision: int
     found: StoredObject | None
@@ -362,76 +379,76 @@ class VersionOf:
     writes: int = 0
 
 
-def versions_of(history: ObjectHistory, wanted: Wanted) -> dict[bytes, list[VersionOf]]:
-    """Return every version that is still there of the objects that are meant, the newest first, by etcd key.
+def versions_of(history: ObjectHistory, selection: Wanted) -> dict[bytes, list[VersionOf]]:
+    """Return all available versions of the selected objects, grouped by etcd key and newest first.
 
-    Raises RevisionUnavailable where a compaction came in between.
+    Raises RevisionUnavailable if etcd is compacted during the read.
     """
     source = history.source
     changes: list[KeyVersion] = []
 
-    def is_meant(key: bytes) -> bool:
-        return wanted.may_have(key) and history.place_of(key) is not None
+    def is_selected(key: bytes) -> bool:
+        return selection.may_have(key) and history.place_of(key) is not None
 
-    def keeping_meant() -> Iterator[KeyVersion]:
-        """All changes tell the time; kept, they would be as large as a database that was never compacted."""
+    def collect_selected() -> Iterator[KeyVersion]:
+        """Yield every change for timestamp estimation, but keep only the selected changes to limit memory use."""
         for change in source.changes():
-            if is_meant(change.key):
+            if is_selected(change.key):
                 changes.append(change)
             yield change
 
-    clock = revision_times(keeping_meant(), keys=history.keys)
-    keys = {*filter(is_meant, source.keys()), *(change.key for change in changes)}
+    clock = revision_times(collect_selected(), keys=history.keys)
+    keys = {*filter(is_selected, source.keys()), *(change.key for change in changes)}
     at_compaction = source.at(dict.fromkeys(keys, source.compact_revision)) if source.compact_revision else {}
-    found: dict[bytes, list[VersionOf]] = {}
+    by_key: dict[bytes, list[VersionOf]] = {}
     for change in (*changes, *at_compaction.values()):
-        if (version := _version(change, wanted, clock, history)) is not None:
-            found.setdefault(change.key, []).append(version)
-    return {key: versions for key, versions in found.items() if any(each.found for each in versions)}
+        if (version := _version(change, selection, clock, history)) is not None:
+            by_key.setdefault(change.key, []).append(version)
+    return {key: versions for key, versions in by_key.items() if any(version.found for version in versions)}
 
 
-def _version(change: KeyVersion, wanted: Wanted, clock: RevisionTimes, history: ObjectHistory) -> VersionOf | None:
+def _version(change: KeyVersion, selection: Wanted, clock: RevisionTimes, history: ObjectHistory) -> VersionOf | None:
     at = clock.time_of(change.revision) if clock.covers(change.revision) else None
     if change.value is None:
         return VersionOf(change.revision, None, at)
-    found = history.read(change)
-    if found is None or not wanted.has(found):
+    stored = history.read(change)
+    if stored is None or not selection.has(stored):
         return None
-    return VersionOf(change.revision, found, at or found.last_write[1], change.version)
+    return VersionOf(change.revision, stored, at or stored.last_write[1], change.version)
 
 
-def holds_others(found: StoredObject) -> bool:
-    """Whether other objects come and go with it: a namespace, or a definition."""
-    return found.own_resource in _SUPPORT
+def holds_others(stored: StoredObject) -> bool:
+    return stored.own_resource in _SUPPORT
 
 
 def _is_support(history: ObjectHistory, key: bytes) -> bool:
-    if not any(folder in key for folder in _SUPPORT_FOLDERS):  # most keys are told so in no time
+    if not any(folder in key for folder in _SUPPORT_FOLDERS):  # This fast check rejects most keys without parsing.
         return False
-    place = history.place_of(key)
-    return place is not None and place.own_resource in _SUPPORT
+    parsed_key = history.place_of(key)
+    return parsed_key is not None and parsed_key.own_resource in _SUPPORT
 
 
-def find_before(database: ObjectDatabase, wanted: Wanted) -> FoundObjects:
-    """Return the objects as a snapshot had them before their deletion: those that were alive in it, and those that went with
-    their namespace or definition in the minutes before it was taken.
+def find_before(database: ObjectDatabase, selection: Wanted) -> FoundObjects:
+    """Return a snapshot's live objects, plus objects deleted with their namespace or CRD shortly before the snapshot.
 
-    What else was deleted in these minutes is left out, unless it is named: it may have been meant.
+    Other recent deletions may have been intentional, so those objects are included only if they are requested by name.
     """
-    live = find_live(database, wanted)
-    gone = find_deleted(database, wanted)
-    known = {each.identity for each in live.objects if not each.is_going}
-    more = [
-        each
-        for place, each in enumerate(gone.objects)
-        if each.identity not in known
-        and (gone.deletions[place].went_with or wanted.names or each.own_resource in _SUPPORT)
+    live = find_live(database, selection)
+    deleted = find_deleted(database, selection)
+    live_identities = {stored.identity for stored in live.objects if not stored.is_going}
+    recently_deleted = [
+        stored
+        for index, stored in enumerate(deleted.objects)
+        if stored.identity not in live_identities
+        and (deleted.deletions[index].went_with or selection.names or stored.own_resource in _SUPPORT)
     ]
-    owned = set(gone.owned)
-    objects = [*(each for each in live.objects if not each.is_going), *more]
-    if wanted.names:
+    owned = set(deleted.owned)
+    objects = [*(stored for stored in live.objects if not stored.is_going), *recently_deleted]
+    if selection.names:
         source = database.source
-        found = [each for _, each in database.at(dict.fromkeys(_owned_by(objects, database.live()), source.revision))]
-        objects += found
-        owned |= {each.identity for each in found}
-    return FoundObjects(tuple(objects), (*live.support, *gone.support), owned=frozenset(owned))
+        dependents = [
+            stored for _, stored in database.at(dict.fromkeys(_owned_by(objects, database.live()), source.revision))
+        ]
+        objects += dependents
+        owned |= {stored.identity for stored in dependents}
+    return FoundObjects(tuple(objects), (*live.support, *deleted.support), owned=frozenset(owned))

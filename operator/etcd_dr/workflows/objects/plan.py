@@ -1,13 +1,9 @@
-"""Decide for each object what a restore will do, by asking the server what is there now; nothing is written.
+"""Plan an object restore by comparing each stored object with the live cluster. Nothing is written.
 
-1. What its controllers make again is left to them.
-2. What is there is compared: by a dry run of the old state over it, which shows what the server would really change.
-3. What is missing is created, unless that would run a Job twice, start a workload on empty disks, or take an address
-   that another Service has by now. Then a person must say the word.
-
-Addresses and node ports of another Service are found in the list of all, so that the owner is named. What may not be
-listed only the server knows: a dry run asks for it. Of ranges of cluster IPs that tells nothing on 1.20 and 1.37. Since
-1.33 they are listed (ServiceCIDR); before, the first address of the only one tells what cannot be of it.
+1. Objects that controllers recreate are skipped.
+2. Existing objects are compared through a dry-run update, which shows the changes that the server would apply.
+3. Missing objects are created. The user must explicitly allow a creation that would rerun a Job, start a workload on
+   empty volumes, or need an address that another Service now uses.
 """
 
 from __future__ import annotations
@@ -63,16 +59,21 @@ from etcd_dr.workflows.objects.dry_run import changes_if_anew, is_scaled, over_l
 from etcd_dr.workflows.objects.find import FoundObjects
 
 _MOST_BITS = 20
-"""kube-apiserver takes no larger range (--service-cluster-ip-range)."""
+"""The host bits of the largest range that kube-apiserver accepts for --service-cluster-ip-range."""
 _SETTLED = ("Pod", "ReplicaSet")
-"""What exists of these is as its owner or its node has it now."""
+"""Existing objects of these kinds are left unchanged, because their controller or node manages their state."""
 _REPLACEABLE = ("ClusterRoleBinding", "ConfigMap", "PriorityClass", "RoleBinding", "Secret", "Service", "StorageClass")
 _RECLAIM_POLICY = Step(5, "persistentVolumeReclaimPolicy")
 _MANY = 50
 
 
 class Addresses:
-    """What Services have now, asked for once."""
+    """Checks whether a stored Service's cluster IPs and node ports are still available.
+
+    Conflicts are detected in a cached list of all Services, so that the current owner can be reported. A dry run covers
+    Services that the user cannot list, but does not validate IP ranges on Kubernetes 1.20 and 1.37. Since 1.33, the
+    ranges are read from ServiceCIDR objects. On older versions, the single range is estimated from its first address.
+    """
 
     def __init__(self, server: ObjectServer, resources: Resources) -> None:
         self._server = server
@@ -81,9 +82,12 @@ class Addresses:
 
     @cached_property
     def _services(self) -> dict[str, Document]:
-        """What there is, as far as it may be read."""
+        """The specs of all live Services by NAMESPACE/NAME, or an empty dictionary if listing is forbidden."""
         listed = self._listed(self._resource)
-        return {f"{each['metadata'].get('namespace')}/{each['metadata']['name']}": each["spec"] for each in listed}
+        return {
+            f"{service['metadata'].get('namespace')}/{service['metadata']['name']}": service["spec"]
+            for service in listed
+        }
 
     def _listed(self, resource: Resource | None) -> list[Document]:
         with suppress(ApiDenied):
@@ -96,19 +100,21 @@ class Addresses:
         for name, spec in self._services.items():
             ports = [port.get("nodePort") for port in spec.get("ports") or ()]
             addresses = spec.get("clusterIPs") or [spec.get("clusterIP")]
-            owners |= {each: name for each in (*addresses, *ports, spec.get("healthCheckNodePort")) if each}
+            owners |= {address: name for address in (*addresses, *ports, spec.get("healthCheckNodePort")) if address}
         return owners
 
     @cached_property
     def _ranges(self) -> tuple[IPv4Network | IPv6Network, ...]:
-        """The ranges of cluster IPs; empty where they are not known."""
+        """The cluster IP ranges, or an empty tuple if they are unknown."""
         listed = self._listed(self._range_resource)
-        return tuple(ip_network(each) for one in listed for each in (one.get("spec") or {}).get("cidrs") or ())
+        return tuple(
+            ip_network(cidr) for service_cidr in listed for cidr in (service_cidr.get("spec") or {}).get("cidrs") or ()
+        )
 
     def _foreign(self, address: str) -> str:
-        """Return why an address cannot be of this cluster, although that has some of its family; empty: nothing says so."""
-        ranges = [each for each in self._ranges if each.version == ip_address(address).version]
-        if ranges and not any(ip_address(address) in each for each in ranges):
+        """Return a message if an address is known to be outside the ranges of its IP family, or an empty string."""
+        ranges = [network for network in self._ranges if network.version == ip_address(address).version]
+        if ranges and not any(ip_address(address) in network for network in ranges):
             return f"address {address} is outside this cluster's Service ranges ({', '.join(map(str, ranges))})"
         first = self._services.get("default/kubernetes", {}).get("clusterIP")
         if self._range_resource is None and first and not _may_follow(address, first):
@@ -116,20 +122,25 @@ class Addresses:
         return ""
 
     def lost(self, found: StoredObject) -> str:
-        """Return which address another Service has by now, or which is of no range of this cluster; empty: none is known."""
-        itself = f"{found.namespace}/{found.name}"  # it is still there while its namespace goes
+        """Return a message if one of a Service's addresses is in use or out of range, or an empty string."""
+        # The old Service can still exist while its namespace is terminating.
+        service_name = f"{found.namespace}/{found.name}"
         addresses = dict.fromkeys((found.body.text(SPEC, CLUSTER_IP), *found.body.texts(SPEC, CLUSTER_IPS)))
-        told: dict[str | int, str] = {each: f"address {each}" for each in addresses if each not in ("", "None")}
-        told |= {each: f"node port {each}" for each in found.body.numbers(SPEC, *NODE_PORTS) if each}
-        told |= {each: f"health check port {each}" for each in found.body.numbers(SPEC, HEALTH_PORT) if each}
-        for each, what in told.items():
-            if self._owners.get(each, itself) != itself:
-                return f"{what} is now used by {self._owners[each]}"
-        foreign = (why for each in told if isinstance(each, str) and (why := self._foreign(each)))
-        return next(foreign, "")
+        descriptions: dict[str | int, str] = {
+            address: f"address {address}" for address in addresses if address not in ("", "None")
+        }
+        descriptions |= {port: f"node port {port}" for port in found.body.numbers(SPEC, *NODE_PORTS) if port}
+        descriptions |= {port: f"health check port {port}" for port in found.body.numbers(SPEC, HEALTH_PORT) if port}
+        for address, description in descriptions.items():
+            if self._owners.get(address, service_name) != service_name:
+                return f"{description} is now used by {self._owners[address]}"
+        reasons = (
+            reason for address in descriptions if isinstance(address, str) and (reason := self._foreign(address))
+        )
+        return next(reasons, "")
 
     def refusal(self, found: StoredObject, *, is_there: bool) -> str:
-        """Return what the server says against the addresses in a dry run; empty: nothing. `is_there`: the namespace is."""
+        """Create a Service in a dry run, and return the error message about its addresses or an empty string."""
         if self._resource is None:
             return ""
         sent = for_create(found, living_owners=()) if is_there else as_stranger(found, token=found.uid)
@@ -144,70 +155,83 @@ class Addresses:
 
 
 def _may_follow(address: str, first: str) -> bool:
-    """Whether an address may be of the range whose first one is given: a range begins at a multiple of its size."""
-    wanted = ip_address(address)
-    known = ip_address(first)
-    begin = int(known) - 1
-    return wanted.version != known.version or 0 <= int(wanted) - begin < min(begin & -begin, 1 << _MOST_BITS)
+    """Return whether `address` could be in the range whose first usable address is `first`.
 
-
-def claim_made_anew(found: StoredObject, live: Document, server: ObjectServer) -> Hold | None:
-    """Return what to tell of a claim that lives on another volume than it had; None for what is none, or has lost nothing.
-
-    A StatefulSet or an operator makes such a claim as soon as the old one is gone. Raises KubernetesError.
+    A range is aligned to its size, so its start gives an upper bound for the size.
     """
-    if found.own_kind != "PersistentVolumeClaim" or waits_for_volume(found, live):
+    candidate = ip_address(address)
+    first_address = ip_address(first)
+    range_start = int(first_address) - 1
+    return candidate.version != first_address.version or 0 <= int(candidate) - range_start < min(
+        range_start & -range_start, 1 << _MOST_BITS
+    )
+
+
+def claim_made_anew(stored: StoredObject, live: Document, server: ObjectServer) -> Hold | None:
+    """Return a warning if a PVC was recreated without its original volume, which is still available, or else None.
+
+    A StatefulSet or an operator recreates a PVC as soon as the old PVC is deleted. Raises KubernetesError if a request
+    fails.
+    """
+    if stored.own_kind != "PersistentVolumeClaim" or waits_for_volume(stored, live):
         return None
-    old = found.body.text(SPEC, VOLUME_NAME)
+    old = stored.body.text(SPEC, VOLUME_NAME)
     new = str((live.get("spec") or {}).get("volumeName") or "")
     if old in ("", new):
         return None
     resources = server.resources()
     volume = seen(server, resources.of_kind("", "PersistentVolume"), "", old)
     claim = ((volume or {}).get("spec") or {}).get("claimRef") or {}
-    is_free = not claim or (claim.get("namespace"), claim.get("name")) == (found.namespace, found.name)
+    is_free = not claim or (claim.get("namespace"), claim.get("name")) == (stored.namespace, stored.name)
     if volume is None or not is_free:
         return None
     return made_anew(
-        claim=found.name,
-        namespace=found.namespace,
+        claim=stored.name,
+        namespace=stored.namespace,
         old_volume=old,
         new_volume=new,
-        user=_stateful_set(found, resources, server),
+        user=_stateful_set(stored, resources, server),
     )
 
 
 def _stateful_set(claim: StoredObject, resources: Resources, server: ObjectServer) -> tuple[str, int] | None:
-    """Return the StatefulSet that a claim belongs to, and how many pods it has."""
+    """Return the name and replica count of the StatefulSet that uses a PVC, or None."""
     resource = resources.of_kind("apps", "StatefulSet")
     if resource is None:
         return None
     with suppress(ApiDenied, ResourceMissing):
-        for each in server.list(resource, claim.namespace):
-            live = resource.holding(each)
+        for document in server.list(resource, claim.namespace):
+            live = resource.holding(document)
             if claim.name in claim_names(live):
-                return live.name, int((each.get("spec") or {}).get("replicas", 1))
+                return live.name, int((document.get("spec") or {}).get("replicas", 1))
     return None
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreTerms:
-    """What a person has said. `puts_back`: what exists and differs gets its old state. Without it, only what `named` names
-    itself does: not what is in a namespace of that name, nor one of several in different namespaces."""
+    """The user's options for an object restore.
+
+    `revert_changed` reverts all modified objects to their stored state. Without it, an object is reverted only if
+    `selection` identifies it unambiguously by name. That excludes the contents of a selected namespace, and names that
+    match in several namespaces.
+    """
 
     puts_back: bool = False
     named: Wanted = field(default_factory=Wanted)
     allowed: frozenset[Word] = frozenset()
 
 
-def plan_restore(found: FoundObjects, *, server: ObjectServer, terms: RestoreTerms) -> tuple[Planned, ...]:
-    """Return what will happen with each object, in the order in which it will. Raises ApiUnreachable, ApiDenied."""
-    planner = _Planner(server, terms, server.resources(), found)
+def plan_restore(matches: FoundObjects, *, server: ObjectServer, terms: RestoreTerms) -> tuple[Planned, ...]:
+    """Return the planned action for each object, in execution order.
+
+    Raises ApiUnreachable or ApiDenied if the API server cannot be queried.
+    """
+    planner = _Planner(server, terms, server.resources(), matches)
     return tuple(planner.plan())
 
 
 def live_system_uid(server: ObjectServer) -> str:
-    """Return the uid of the namespace kube-system, by which a cluster is known; empty where it may not be read."""
+    """Return the UID of the `kube-system` namespace, which identifies the cluster, or an empty string if unreadable."""
     live = seen(server, server.resources().of_kind("", "Namespace"), "", "kube-system")
     return str(live["metadata"]["uid"]) if live is not None else ""
 
@@ -223,146 +247,154 @@ class _Planner:
     addresses: Addresses = field(init=False)
     services: dict[tuple[str, str], StoredObject] = field(default_factory=dict)
     unfilled: dict[str, str] = field(default_factory=dict)
-    """Claims that do not come back yet, by the uids of their owners: the operator of a database would make them anew."""
+    """The names of PVCs that cannot be restored yet, by owner UID.
+
+    If the owner were restored first, a database operator would recreate the PVC with an empty volume.
+    """
     listed: dict[tuple[Resource, str], dict[str, Document] | None] = field(default_factory=dict)
-    """What there is by name; None: it is asked for one by one."""
+    """Cached live objects by name, for each resource and namespace. None means that they are fetched individually."""
 
     def __post_init__(self) -> None:
         self.addresses = Addresses(self.server, self.resources)
-        self.services = {(each.namespace, each.name): each for each in self.found.objects if each.own_kind == "Service"}
+        self.services = {
+            (stored.namespace, stored.name): stored for stored in self.found.objects if stored.own_kind == "Service"
+        }
 
     def plan(self) -> Iterator[Planned]:
-        meant = {each.identity for each in self.found.objects}
-        for each in in_order(self._with_support()):
+        selected = {stored.identity for stored in self.found.objects}
+        for stored in in_order(self._with_support()):
             try:
-                planned = self._judge(each)
+                planned = self._judge(stored)
             except (ApiDenied, ApiUnreachable, ResourceInvalid) as error:
                 if isinstance(error, ApiUnreachable) and error.is_gone:
                     raise
-                planned = Planned(each, ObjectAction.REFUSED, error.message)
-            if each.own_kind == "Service" and Word.NEW_ADDRESSES in self.terms.allowed:
+                planned = Planned(stored, ObjectAction.REFUSED, error.message)
+            if stored.own_kind == "Service" and Word.NEW_ADDRESSES in self.terms.allowed:
                 planned = replace(planned, takes_new_addresses=True)
-            planned = replace(planned, is_asked_for=each.identity in meant and self._puts_back(each))
-            self.decided[each.identity] = planned
-            if each.own_kind == "PersistentVolumeClaim" and planned.action in (ObjectAction.ASK, ObjectAction.REFUSED):
-                self.unfilled |= {owner.uid: each.name for owner in each.owners}
+            planned = replace(planned, is_asked_for=stored.identity in selected and self._puts_back(stored))
+            self.decided[stored.identity] = planned
+            if stored.own_kind == "PersistentVolumeClaim" and planned.action in (
+                ObjectAction.ASK,
+                ObjectAction.REFUSED,
+            ):
+                self.unfilled |= {owner.uid: stored.name for owner in stored.owners}
             yield planned
 
     def _with_support(self) -> Sequence[StoredObject]:
-        """Return the objects with the namespaces and definitions that the server lacks for them."""
-        wanted = {each.identity: each for each in self.found.objects}
-        support = {(each.own_resource, each.name): each for each in self.found.support}
-        for each in self.found.objects:
-            if each.namespace and self._namespace(each.namespace) is None:
-                namespace = support.get(("namespaces", each.namespace)) or StoredObject(
-                    "v1", "Namespace", "namespaces", Body({"metadata": {"name": each.namespace}})
+        """Return the selected objects, plus any required namespaces and CRDs that are missing from the cluster."""
+        objects = {stored.identity: stored for stored in self.found.objects}
+        prerequisites = {(stored.own_resource, stored.name): stored for stored in self.found.support}
+        for stored in self.found.objects:
+            if stored.namespace and self._namespace(stored.namespace) is None:
+                namespace = prerequisites.get(("namespaces", stored.namespace)) or StoredObject(
+                    "v1", "Namespace", "namespaces", Body({"metadata": {"name": stored.namespace}})
                 )
-                wanted.setdefault(namespace.identity, namespace)
-            definition = support.get((DEFINITIONS, f"{each.resource}.{each.group}"))
-            if definition is not None and self.resources.of(each) is None:
-                wanted.setdefault(definition.identity, definition)
-        return list(wanted.values())
+                objects.setdefault(namespace.identity, namespace)
+            definition = prerequisites.get((DEFINITIONS, f"{stored.resource}.{stored.group}"))
+            if definition is not None and self.resources.of(stored) is None:
+                objects.setdefault(definition.identity, definition)
+        return list(objects.values())
 
     def _namespace(self, name: str) -> Document | None:
-        """Return a namespace as it is; None for one that is missing, or about to be."""
+        """Return a live namespace, or None if it is missing or terminating."""
         if name not in self.namespaces:
             resource = self.resources.of_kind("", "Namespace")
             try:
                 live = self.server.get(resource, "", name) if resource is not None else None
-            except ApiDenied:  # a person may have rights in a namespace, and none to read it
+            except ApiDenied:  # A user can have permissions in a namespace without permission to get it.
                 live = {"metadata": {"name": name}}
             self.namespaces[name] = live
-        known = self.namespaces[name]
-        return None if known is not None and _is_going(known) else known
+        cached = self.namespaces[name]
+        return None if cached is not None and _is_going(cached) else cached
 
-    def _judge(self, found: StoredObject) -> Planned:
-        resource = self.resources.of(found)
-        if (planned := self._without_server(found, resource)) is not None or resource is None:
-            return planned or Planned(found, ObjectAction.REFUSED)
-        if found.namespace and self._namespace(found.namespace) is None:
-            return self._missing(found)
-        there = self._namespace(found.name) if found.own_kind == "Namespace" else None
-        if there is not None and "uid" not in there["metadata"]:
+    def _judge(self, stored: StoredObject) -> Planned:
+        resource = self.resources.of(stored)
+        if (planned := self._without_server(stored, resource)) is not None or resource is None:
+            return planned or Planned(stored, ObjectAction.REFUSED)
+        if stored.namespace and self._namespace(stored.namespace) is None:
+            return self._missing(stored)
+        namespace = self._namespace(stored.name) if stored.own_kind == "Namespace" else None
+        if namespace is not None and "uid" not in namespace["metadata"]:
             return Planned(
-                found,
+                stored,
                 ObjectAction.SKIP,
                 "no permission to get the namespace; its objects may still be readable",
             )
-        live = self._live(found, resource)
+        live = self._live(stored, resource)
         if live is None:
-            return self._missing(found)
+            return self._missing(stored)
         if _is_going(live):
             return Planned(
-                found,
+                stored,
                 ObjectAction.CREATE,
                 "the object is terminating and will be recreated after the deletion finishes",
                 is_in_the_way=True,
             )
-        planned = self._existing(found, live, resource)
-        is_another = found.uid not in ("", live["metadata"].get("uid"))
-        return replace(planned, is_another=is_another)
+        planned = self._existing(stored, live, resource)
+        was_recreated = stored.uid not in ("", live["metadata"].get("uid"))
+        return replace(planned, is_another=was_recreated)
 
-    def _live(self, found: StoredObject, resource: Resource) -> Document | None:
-        """Return an object as it is; of a kind that many are meant of, all are asked for at once."""
-        place = resource, found.namespace
-        if place not in self.listed:
-            alike = sum(
-                (each.group, each.kind, each.namespace) == (found.group, found.kind, found.namespace)
-                for each in self.found.objects
+    def _live(self, stored: StoredObject, resource: Resource) -> Document | None:
+        """Return the live object, or None. If many objects of its kind are selected, one list request fetches all."""
+        collection = resource, stored.namespace
+        if collection not in self.listed:
+            object_count = sum(
+                (other.group, other.kind, other.namespace) == (stored.group, stored.kind, stored.namespace)
+                for other in self.found.objects
             )
-            self.listed[place] = None
-            if alike >= _MANY:
+            self.listed[collection] = None
+            if object_count >= _MANY:
                 with suppress(ApiDenied):
-                    rows = self.server.list(resource, found.namespace)
-                    # What is listed does not say its kind.
-                    self.listed[place] = {row["metadata"]["name"]: {**row, "kind": found.kind} for row in rows}
-        known = self.listed[place]
-        return self.server.get(resource, found.namespace, found.name) if known is None else known.get(found.name)
+                    rows = self.server.list(resource, stored.namespace)
+                    # List items have no `kind` field.
+                    self.listed[collection] = {row["metadata"]["name"]: {**row, "kind": stored.kind} for row in rows}
+        listing = self.listed[collection]
+        return self.server.get(resource, stored.namespace, stored.name) if listing is None else listing.get(stored.name)
 
-    def _encrypted(self, found: StoredObject, resource: Resource | None) -> Planned:
-        """Judge an object of which only the name can be read: what is there, and is to stay as it is, needs no more."""
-        is_open = not found.namespace or self._namespace(found.namespace) is not None
-        if resource is not None and is_open and not self._puts_back(found):
-            live = self._live(found, resource)
+    def _encrypted(self, stored: StoredObject, resource: Resource | None) -> Planned:
+        """Plan an object that cannot be decrypted. It is rejected unless it exists and does not need to be reverted."""
+        namespace_exists = not stored.namespace or self._namespace(stored.namespace) is not None
+        if resource is not None and namespace_exists and not self._puts_back(stored):
+            live = self._live(stored, resource)
             if live is not None and not _is_going(live):
                 return Planned(
-                    found,
+                    stored,
                     ObjectAction.EQUAL,
-                    f"the object was not compared, because its stored version is encrypted with {found.encrypted}",
+                    f"the object was not compared, because its stored version is encrypted with {stored.encrypted}",
                 )
         reason = (
-            f"the object is encrypted with {found.encrypted}; use --encryption-config to specify the file that "
+            f"the object is encrypted with {stored.encrypted}; use --encryption-config to specify the file that "
             "contains this key"
         )
-        return Planned(found, ObjectAction.REFUSED, reason)
+        return Planned(stored, ObjectAction.REFUSED, reason)
 
-    def _without_server(self, found: StoredObject, resource: Resource | None) -> Planned | None:
-        """Return what is settled whether the object exists or not; None: that counts."""
-        if found.encrypted:
-            return self._encrypted(found, resource)
-        if reason := made_again(found, has_selector=self._has_selector):
-            return Planned(found, ObjectAction.SKIP, reason)
+    def _without_server(self, stored: StoredObject, resource: Resource | None) -> Planned | None:
+        """Plan an object that is encrypted, recreated by a controller or not served. Return None for other objects."""
+        if stored.encrypted:
+            return self._encrypted(stored, resource)
+        if reason := made_again(stored, has_selector=self._has_selector):
+            return Planned(stored, ObjectAction.SKIP, reason)
         if resource is None:
-            name = f"{found.resource}.{found.group}"
+            name = f"{stored.resource}.{stored.group}"
             definition = self.decided.get(Identity("apiextensions.k8s.io", "CustomResourceDefinition", "", name))
             if definition is not None and definition.action is not ObjectAction.REFUSED:
-                planned = self._missing(found)
+                planned = self._missing(stored)
                 return (
                     planned if planned.reason else replace(planned, reason="the object will be created after its CRD")
                 )
             return Planned(
-                found, ObjectAction.REFUSED, f"the API server does not support {found.kind} in {found.api_version}"
+                stored, ObjectAction.REFUSED, f"the API server does not support {stored.kind} in {stored.api_version}"
             )
-        if as_served(found, resource) is None or self._needs_webhook(found, resource):
-            reason = f"cannot convert the stored version {found.api_version} to {resource.api_version}"
-            return Planned(found, ObjectAction.REFUSED, reason)
+        if as_served(stored, resource) is None or self._needs_webhook(stored, resource):
+            reason = f"cannot convert the stored version {stored.api_version} to {resource.api_version}"
+            return Planned(stored, ObjectAction.REFUSED, reason)
         return None
 
-    def _needs_webhook(self, found: StoredObject, resource: Resource) -> bool:
-        """Whether only a webhook knows what a custom resource is in a version that is served: fields would be lost."""
+    def _needs_webhook(self, stored: StoredObject, resource: Resource) -> bool:
+        """Return whether a custom resource needs a conversion webhook to reach the served version without data loss."""
         definitions = self.resources.of_kind("apiextensions.k8s.io", "CustomResourceDefinition")
-        is_custom = found.body.is_json and found.own_resource != DEFINITIONS
-        if not is_custom or found.api_version == resource.api_version or definitions is None:
+        is_custom = stored.body.is_json and stored.own_resource != DEFINITIONS
+        if not is_custom or stored.api_version == resource.api_version or definitions is None:
             return False
         try:
             definition = self.server.get(definitions, "", resource.label)
@@ -378,180 +410,183 @@ class _Planner:
         live = self.server.get(resource, namespace, name) if resource is not None else None
         return live is not None and bool((live.get("spec") or {}).get("selector"))
 
-    def _missing(self, found: StoredObject) -> Planned:
-        if said := finished_by(found):
-            reason = (
-                (
-                    f"the volume snapshot is already complete ({said}), so restoring it would take a new "
+    def _missing(self, stored: StoredObject) -> Planned:
+        if evidence := finished_by(stored):
+            if evidence.endswith(".readyToUse"):
+                reason = (
+                    f"the volume snapshot is already complete ({evidence}), so restoring it would take a new "
                     "snapshot of the current data"
                 )
-                if said.endswith(".readyToUse")
-                else f"the workload has already finished ({said}), so restoring it would run it again"
-            )
-            return self._ask(found, Word.RUN_AGAIN, reason)
-        if found.own_kind == "PersistentVolumeClaim":
-            return self._claim(found)
-        if found.own_kind == "PersistentVolume" and found.body.text(SPEC, _RECLAIM_POLICY) == "Delete":
+            else:
+                reason = f"the workload has already finished ({evidence}), so restoring it would run it again"
+            return self._ask(stored, Word.RUN_AGAIN, reason)
+        if stored.own_kind == "PersistentVolumeClaim":
+            return self._claim(stored)
+        if stored.own_kind == "PersistentVolume" and stored.body.text(SPEC, _RECLAIM_POLICY) == "Delete":
             return Planned(
-                found, ObjectAction.CREATE, "the disk may have been deleted, because the reclaim policy is Delete"
+                stored, ObjectAction.CREATE, "the disk may have been deleted, because the reclaim policy is Delete"
             )
-        if lacking := self.unfilled.get(found.uid) or self._lacking_claims(found):
-            reason = f"the workload would start on an empty volume, because PVC {lacking} does not exist"
-            if Identity("", "PersistentVolumeClaim", found.namespace, lacking) not in self.decided:
-                reason += f"; to recover the data, also restore pvc/{lacking}"
-            return self._ask(found, Word.EMPTY_VOLUMES, reason)
-        return self._service(found) if found.own_kind == "Service" else Planned(found, ObjectAction.CREATE)
+        if missing_pvc := self.unfilled.get(stored.uid) or self._lacking_claims(stored):
+            reason = f"the workload would start on an empty volume, because PVC {missing_pvc} does not exist"
+            if Identity("", "PersistentVolumeClaim", stored.namespace, missing_pvc) not in self.decided:
+                reason += f"; to recover the data, also restore pvc/{missing_pvc}"
+            return self._ask(stored, Word.EMPTY_VOLUMES, reason)
+        return self._service(stored) if stored.own_kind == "Service" else Planned(stored, ObjectAction.CREATE)
 
     def _ask(self, found: StoredObject, word: Word, reason: str) -> Planned:
-        """Return what a person must allow, or the creation if they have."""
+        """Plan to create the object if the user has granted `permission`, or else mark it as needing approval."""
         if word in self.terms.allowed:
             return Planned(found, ObjectAction.CREATE, reason)
         return Planned(found, ObjectAction.ASK, reason, word)
 
-    def _claim(self, found: StoredObject) -> Planned:
-        """Judge a claim by its volume: without that, it would get an empty disk."""
-        name = found.body.text(SPEC, VOLUME_NAME)
+    def _claim(self, stored: StoredObject) -> Planned:
+        """Plan a missing PVC. If its original volume is unavailable, the PVC would get an empty volume."""
+        name = stored.body.text(SPEC, VOLUME_NAME)
         if not name:
-            return Planned(found, ObjectAction.CREATE)
+            return Planned(stored, ObjectAction.CREATE)
         decided = self.decided.get(Identity("", "PersistentVolume", "", name))
         if decided is not None and decided.action is ObjectAction.CREATE:
-            return Planned(found, ObjectAction.CREATE, f"the PVC will be restored with its volume {name}")
+            return Planned(stored, ObjectAction.CREATE, f"the PVC will be restored with its volume {name}")
         resource = self.resources.of_kind("", "PersistentVolume")
         try:
             volume = self.server.get(resource, "", name) if resource is not None else None
         except ApiDenied:
-            return self._empty(found, f"no permission to check whether volume {name} still exists")
+            return self._empty(stored, f"no permission to check whether volume {name} still exists")
         if volume is None or _is_going(volume):
             return self._empty(
-                found,
+                stored,
                 f"the PVC would get an empty volume, because volume {name} no longer exists; if the disk still "
                 f"exists, also restore pv/{name}",
             )
         claim = volume["spec"].get("claimRef") or {}
-        if claim and (claim.get("namespace"), claim.get("name")) != (found.namespace, found.name):
-            return self._empty(found, f"volume {name} now belongs to {claim.get('namespace')}/{claim.get('name')}")
-        return Planned(found, ObjectAction.CREATE, f"volume {name} still exists")
+        if claim and (claim.get("namespace"), claim.get("name")) != (stored.namespace, stored.name):
+            return self._empty(stored, f"volume {name} now belongs to {claim.get('namespace')}/{claim.get('name')}")
+        return Planned(stored, ObjectAction.CREATE, f"volume {name} still exists")
 
-    def _empty(self, found: StoredObject, reason: str) -> Planned:
-        planned = self._ask(found, Word.EMPTY_VOLUMES, reason)
-        return (
-            planned
-            if planned.needs
-            else Planned(with_empty_volume(found), ObjectAction.CREATE, "the PVC gets a new, empty volume")
-        )
+    def _empty(self, stored: StoredObject, reason: str) -> Planned:
+        planned = self._ask(stored, Word.EMPTY_VOLUMES, reason)
+        if planned.needs:
+            return planned
+        return Planned(with_empty_volume(stored), ObjectAction.CREATE, "the PVC gets a new, empty volume")
 
-    def _lacking_claims(self, found: StoredObject) -> str:
-        """Return a claim of a StatefulSet that is neither there nor will be; empty: none is lacking.
+    def _lacking_claims(self, stored: StoredObject) -> str:
+        """Return the name of a StatefulSet's PVC that is missing and will not be restored, or an empty string.
 
-        The StatefulSet would make it anew, with an empty disk, and look healthy.
+        The StatefulSet would recreate that PVC with an empty volume and appear healthy.
         """
         resource = self.resources.of_kind("", "PersistentVolumeClaim")
-        for name in claim_names(found):
-            decided = self.decided.get(Identity("", "PersistentVolumeClaim", found.namespace, name))
-            stays_away = (ObjectAction.ASK, ObjectAction.REFUSED, ObjectAction.SKIP)
-            is_there = decided is not None and decided.action not in stays_away
-            if decided is None and self._namespace(found.namespace) is not None:
-                live = seen(self.server, resource, found.namespace, name)
-                is_there = live is not None and not _is_going(live)
-            if not is_there:
+        for name in claim_names(stored):
+            decided = self.decided.get(Identity("", "PersistentVolumeClaim", stored.namespace, name))
+            not_restored = (ObjectAction.ASK, ObjectAction.REFUSED, ObjectAction.SKIP)
+            is_available = decided is not None and decided.action not in not_restored
+            if decided is None and self._namespace(stored.namespace) is not None:
+                live = seen(self.server, resource, stored.namespace, name)
+                is_available = live is not None and not _is_going(live)
+            if not is_available:
                 return name
         return ""
 
-    def _service(self, found: StoredObject) -> Planned:
-        """Judge a Service by its addresses."""
+    def _service(self, stored: StoredObject) -> Planned:
+        """Plan a missing Service, depending on whether its addresses are still available."""
         is_allowed = Word.NEW_ADDRESSES in self.terms.allowed
-        if lost := self.addresses.lost(found):
+        if address_problem := self.addresses.lost(stored):
             if not is_allowed:
-                return Planned(found, ObjectAction.ASK, lost, Word.NEW_ADDRESSES)
-            found = with_new_addresses(found)
-        refusal = self.addresses.refusal(found, is_there=self._namespace(found.namespace) is not None)
-        if "already allocated" in refusal and self.namespaces[found.namespace] != self._namespace(found.namespace):
-            refusal = ""  # the old one may have it until its namespace is gone
-        if refusal and not is_allowed:
-            return Planned(found, ObjectAction.ASK, refusal, Word.NEW_ADDRESSES)
-        if refuses_family(refusal):
-            found = with_new_families(found)
-        elif "already allocated" in refusal:
-            found = with_new_addresses(found)
-        # Of a cluster with several ranges, a dry run looks at one: an address that it refuses is tried all the same.
-        return Planned(found, ObjectAction.CREATE, "the Service gets new addresses" if lost or refusal else "")
+                return Planned(stored, ObjectAction.ASK, address_problem, Word.NEW_ADDRESSES)
+            stored = with_new_addresses(stored)
+        rejection = self.addresses.refusal(stored, is_there=self._namespace(stored.namespace) is not None)
+        if "already allocated" in rejection and self.namespaces[stored.namespace] != self._namespace(stored.namespace):
+            rejection = ""  # The old Service may hold the address until its namespace is deleted.
+        if rejection and not is_allowed:
+            return Planned(stored, ObjectAction.ASK, rejection, Word.NEW_ADDRESSES)
+        if refuses_family(rejection):
+            stored = with_new_families(stored)
+        elif "already allocated" in rejection:
+            stored = with_new_addresses(stored)
+        # A dry run checks only one of the cluster's IP ranges, so an out-of-range address is still attempted.
+        return Planned(
+            stored, ObjectAction.CREATE, "the Service gets new addresses" if address_problem or rejection else ""
+        )
 
-    def _existing(self, found: StoredObject, live: Document, resource: Resource) -> Planned:
-        if found.own_kind in _SETTLED or (found.own_kind == "Secret" and found.body.text(SECRET_TYPE) == TOKEN_TYPE):
-            return Planned(found, ObjectAction.EQUAL)
-        if waits_for_volume(found, live):
+    def _existing(self, stored: StoredObject, live: Document, resource: Resource) -> Planned:
+        if stored.own_kind in _SETTLED or (stored.own_kind == "Secret" and stored.body.text(SECRET_TYPE) == TOKEN_TYPE):
+            return Planned(stored, ObjectAction.EQUAL)
+        if waits_for_volume(stored, live):
             return Planned(
-                found,
+                stored,
                 ObjectAction.PUT_BACK,
                 "the unbound PVC will be bound to its original volume",
                 only_binds=True,
             )
-        keeps_replicas = is_scaled(found, self.server)
+        keeps_replicas = is_scaled(stored, self.server)
         try:
-            # It may have been written since it was read; what is returned is what was compared.
-            then, live = over_live(found, live, resource, self.server, scaled=keeps_replicas)
+            # The object may have changed since it was read, so continue with the version that was compared.
+            restored, live = over_live(stored, live, resource, self.server, scaled=keeps_replicas)
         except KubernetesError as error:
-            return self._incomparable(found, live, resource, error)
+            return self._incomparable(stored, live, resource, error)
         version = str(live["metadata"]["resourceVersion"])
-        if not (changes := changes_between(then, live)):
-            return Planned(found, ObjectAction.EQUAL, compared_version=version)
-        puts_back = self._puts_back(found)
-        told = changes_told(found.kind, changes)
+        if not (changes := changes_between(restored, live)):
+            return Planned(stored, ObjectAction.EQUAL, compared_version=version)
+        should_revert = self._puts_back(stored)
+        summary = changes_told(stored.kind, changes)
         return Planned(
-            found,
-            ObjectAction.PUT_BACK if puts_back else ObjectAction.CHANGED,
-            told if puts_back else f"{told}; use --put-back to revert",
+            stored,
+            ObjectAction.PUT_BACK if should_revert else ObjectAction.CHANGED,
+            summary if should_revert else f"{summary}; use --put-back to revert",
             keeps_replicas=keeps_replicas,
             compared_version=version,
             shown=changes,
         )
 
-    def _puts_back(self, found: StoredObject) -> bool:
-        if found.identity in self.found.owned:
+    def _puts_back(self, stored: StoredObject) -> bool:
+        if stored.identity in self.found.owned:
             return False
-        named = self.terms.named
-        if self.terms.puts_back or not named.names or not named.exactly().has(found):
+        selection = self.terms.named
+        if self.terms.puts_back or not selection.names or not selection.exactly().has(stored):
             return self.terms.puts_back
-        alike = [
-            each
-            for each in self.found.objects
-            if (each.group, each.kind, each.name) == (found.group, found.kind, found.name)
+        same_name = [
+            other
+            for other in self.found.objects
+            if (other.group, other.kind, other.name) == (stored.group, stored.kind, stored.name)
         ]
-        return bool(named.namespaces) or len(alike) == 1
+        return bool(selection.namespaces) or len(same_name) == 1
 
-    def _incomparable(self, found: StoredObject, live: Document, resource: Resource, error: KubernetesError) -> Planned:
-        """Return what happens with an object that could not be compared. Raises what concerns all of them."""
-        if isinstance(error, ResourceMissing):  # it went meanwhile
-            return self._missing(found)
+    def _incomparable(
+        self, stored: StoredObject, live: Document, resource: Resource, error: KubernetesError
+    ) -> Planned:
+        """Plan an object whose comparison failed. Errors that are not specific to the object are re-raised."""
+        if isinstance(error, ResourceMissing):  # The object was deleted in the meantime.
+            return self._missing(stored)
         if isinstance(error, ResourceInvalid | ResourceConflict):
-            return self._immutable(found, live, resource, error)
-        if isinstance(error, ApiUnreachable) and not error.is_gone:  # such as a webhook that does not answer
-            return Planned(found, ObjectAction.CHANGED, f"the object exists, but cannot be compared: {error.message}")
+            return self._immutable(stored, live, resource, error)
+        if isinstance(error, ApiUnreachable) and not error.is_gone:  # For example, a webhook is not responding.
+            return Planned(stored, ObjectAction.CHANGED, f"the object exists, but cannot be compared: {error.message}")
         raise error
 
-    def _immutable(self, found: StoredObject, live: Document, resource: Resource, error: KubernetesError) -> Planned:
-        """What differs cannot be changed in place; a few kinds can be deleted and created without harm."""
-        if (anew := claim_made_anew(found, live, self.server)) is not None:
-            return Planned(found, ObjectAction.CHANGED, anew.cause, way_on=anew.way_on)
-        if not self._puts_back(found) or found.own_kind not in _REPLACEABLE:
+    def _immutable(self, stored: StoredObject, live: Document, resource: Resource, error: KubernetesError) -> Planned:
+        """Plan an object that differs in an immutable field. A few kinds can safely be deleted and recreated."""
+        if (recreated := claim_made_anew(stored, live, self.server)) is not None:
+            return Planned(stored, ObjectAction.CHANGED, recreated.cause, way_on=recreated.way_on)
+        if not self._puts_back(stored) or stored.own_kind not in _REPLACEABLE:
             return Planned(
-                found,
+                stored,
                 ObjectAction.CHANGED,
                 f"the object differs from the source and cannot be updated in place: {error.message}",
             )
-        is_free = found.own_kind != "Service" or Word.NEW_ADDRESSES in self.terms.allowed
-        if not is_free and (lost := self.addresses.lost(found)):
+        is_free = stored.own_kind != "Service" or Word.NEW_ADDRESSES in self.terms.allowed
+        if not is_free and (address_problem := self.addresses.lost(stored)):
             return Planned(
-                found, ObjectAction.CHANGED, f"the object differs from the source and cannot be recreated: {lost}"
+                stored,
+                ObjectAction.CHANGED,
+                f"the object differs from the source and cannot be recreated: {address_problem}",
             )
-        changes = changes_if_anew(found, live, resource, self.server)
-        told = f"{changes_told(found.kind, changes) if changes else error.message}; "
+        changes = changes_if_anew(stored, live, resource, self.server)
+        summary = f"{changes_told(stored.kind, changes) if changes else error.message}; "
         if Word.REPLACE in self.terms.allowed:
             uid = str(live["metadata"]["uid"])
             version = str(live["metadata"]["resourceVersion"])
-            reason = f"{told}the object will be deleted and recreated"
-            return Planned(found, ObjectAction.PUT_BACK, reason, replaces=uid, compared_version=version, shown=changes)
-        return Planned(found, ObjectAction.ASK, f"{told}the object must be deleted and recreated", Word.REPLACE)
+            reason = f"{summary}the object will be deleted and recreated"
+            return Planned(stored, ObjectAction.PUT_BACK, reason, replaces=uid, compared_version=version, shown=changes)
+        return Planned(stored, ObjectAction.ASK, f"{summary}the object must be deleted and recreated", Word.REPLACE)
 
 
 def _is_going(live: Document) -> bool:

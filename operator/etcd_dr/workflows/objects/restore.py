@@ -1,23 +1,16 @@
-"""Carry out the plan of a restore that a person has confirmed, many objects at a time, and look whether all of it
-stays.
+"""Execute a confirmed object restore plan, and verify that the restored objects persist.
 
-1. What an object needs comes first: its definition and its owners, the priority class of a pod, the claims of a
-   StatefulSet. It would be refused or collected again, or start on empty disks. Objects that do not need one another go
-   out beside each other.
-2. What cannot be taken yet is tried again after the rest: a webhook may be served by a pod that is restored here, and a
-   name may still be held by what is being deleted.
-3. An object that the server is slow with holds up nothing but what needs it. It may have been written all the same, so
-   it is looked at before it is tried again, and that a few times only.
-4. What somebody edited in between is left as it is, looked at afresh, planned anew and shown again, a few times at
-   most: whoever goes on editing it is asked instead of raced.
-5. "Created" is not "stays": after `LOOK_AGAIN_SECONDS` each new object must still be there.
+1. Dependencies are restored first: CRDs, owners, a pod's PriorityClass and a StatefulSet's PVCs. Otherwise, an object
+   could be rejected, be garbage collected or start on empty volumes. Independent objects are written concurrently.
+2. Objects that the server cannot accept yet are retried after the others. For example, a webhook may depend on a pod
+   that is being restored, or a terminating object may still have the same name.
+3. A slow request delays only the objects that depend on it. A request that timed out may have succeeded, so the object
+   is read before each of a limited number of retries.
+4. An object that was edited after planning is planned and confirmed again, up to a few times, instead of overwritten.
+5. After `RECHECK_DELAY_SECONDS`, each created object must still exist.
 
-What is written is what was compared and shown. What is there already is never written twice: a GitOps tool may restore
-at the same moment, and a second run begins where the first one ended.
-
-Calls run beside each other (`Calls`), and a slow one holds up nothing but its own thread. All decisions are made in the
-thread that began them. No thread keeps the process: a person who pressed Ctrl-C does not wait for a server that does
-not answer.
+Only changes that were shown to the user are written, and an object is never written twice. A GitOps tool can therefore
+restore objects at the same time, and a second run continues an interrupted run.
 """
 
 from __future__ import annotations
@@ -54,14 +47,14 @@ Result = TypeVar("Result")
 LOOK_AGAIN_SECONDS = 20.0
 _ROUND_SECONDS = 2.0
 _MOST_SECONDS = 90.0
-"""How long the rest is tried again while nothing more succeeds."""
+"""How long to keep retrying the remaining objects when no object makes progress."""
 _SLOW_TRIES = 3
 _MANY = 10
 _MOST_TIMES = 3
 
 
 class Ended(NamedTuple, Generic[Key, Result]):
-    """How one call ended: with a result, or with what it raised."""
+    """The outcome of one call, which is either a result or an exception."""
 
     key: Key
     result: Result | None
@@ -70,7 +63,11 @@ class Ended(NamedTuple, Generic[Key, Result]):
 
 
 class Calls(Generic[Key, Result]):
-    """Runs one function for many keys. To be used from one thread, but for `wake`."""
+    """Runs a function concurrently for many keys, without letting slow calls block the others.
+
+    If no call finishes for `slow_seconds`, the running calls stop counting toward `concurrency`. The workers are daemon
+    threads, so an unresponsive server cannot delay exit after Ctrl-C. Only `wake` is thread-safe.
+    """
 
     def __init__(self, call: Callable[[Key], Result], *, at_once: int, slow_seconds: float) -> None:
         self._call = call
@@ -81,7 +78,7 @@ class Calls(Generic[Key, Result]):
         self._threads = 0
         self.running: set[Key] = set()
         self.brisk: set[Key] = set()
-        """Those that run and are not slow."""
+        """The keys of the running calls that have not been marked as slow."""
 
     @property
     def is_full(self) -> bool:
@@ -96,64 +93,69 @@ class Calls(Generic[Key, Result]):
         self._to_do.put(key)
 
     def wait(self) -> Ended[Key, Result] | None:
-        """Return the next call that has ended; None where none did in time, or `wake` was called."""
+        """Return the next completed call, or None if the wait times out or `wake` is called."""
         try:
-            ended = self._done.get(timeout=self._slow_seconds)
+            completed = self._done.get(timeout=self._slow_seconds)
         except Empty:
             self.brisk.clear()
             return None
-        if ended is None:
+        if completed is None:
             return None
-        was_slow = ended.key not in self.brisk
-        self.running.discard(ended.key)
-        self.brisk.discard(ended.key)
-        return ended._replace(was_slow=was_slow)
+        was_slow = completed.key not in self.brisk
+        self.running.discard(completed.key)
+        self.brisk.discard(completed.key)
+        return completed._replace(was_slow=was_slow)
 
     def wake(self) -> None:
-        """End a `wait` at once. Safe from any thread."""
+        """Interrupt `wait`. This may be called from any thread."""
         self._done.put(None)
 
     def close(self) -> None:
-        """Let the threads end, each after what it does now."""
+        """Signal each worker thread to exit after its current call."""
         for _ in range(self._threads):
             self._to_do.put(None)
 
     def _work(self) -> None:
         while (key := self._to_do.get()) is not None:
             try:
-                ended = Ended(key, self._call(key), None)
-            except Exception as error:  # noqa: BLE001 - it is raised again where the calls were begun
-                ended = Ended(key, None, error)
-            self._done.put(ended)
+                completed = Ended(key, self._call(key), None)
+            except Exception as error:  # noqa: BLE001 - Passed to the submitting thread.
+                completed = Ended(key, None, error)
+            self._done.put(completed)
 
 
 def _webhooks_for(resource: Resource, server: ObjectServer) -> tuple[str, ...]:
-    """Return CONFIGURATION/WEBHOOK for each that is meant for new objects of a kind; their selectors may leave some out.
+    """Return the CONFIGURATION/WEBHOOK names of the admission webhooks whose rules match creating a resource.
 
-    Empty where a person may not read them.
+    Webhook selectors are not evaluated. Configurations that the user cannot read are skipped.
     """
-    meant = (("operations", "CREATE"), ("apiGroups", resource.group), ("resources", resource.plural))
+    criteria = (("operations", "CREATE"), ("apiGroups", resource.group), ("resources", resource.plural))
 
-    def is_asked(rule: Mapping[str, Any]) -> bool:
-        return all({"*", "*/*", wanted} & set(rule.get(name) or ()) for name, wanted in meant)
+    def matches_rule(rule: Mapping[str, Any]) -> bool:
+        return all({"*", "*/*", value} & set(rule.get(name) or ()) for name, value in criteria)
 
-    found: list[str] = []
+    names: list[str] = []
     for kind in WEBHOOK_KINDS:
         with suppress(KubernetesError):
             configurations = server.resources().of_kind("admissionregistration.k8s.io", kind)
-            found += [
-                f"{each['metadata']['name']}/{webhook['name']}"
-                for each in (server.list(configurations) if configurations is not None else ())
-                for webhook in each.get("webhooks") or ()
-                if any(map(is_asked, webhook.get("rules") or ()))
-            ]
-    return tuple(found)
+            if configurations is None:
+                continue
+            for configuration in list(server.list(configurations)):
+                names += [
+                    f"{configuration['metadata']['name']}/{webhook['name']}"
+                    for webhook in configuration.get("webhooks") or ()
+                    if any(map(matches_rule, webhook.get("rules") or ()))
+                ]
+    return tuple(names)
 
 
 @dataclass(frozen=True, slots=True)
 class RestorePorts:
-    """What a restore works with. `tell` is given what is waited for, once each time it changes, and how far it came where it is
-    stopped. So many objects are written `at_once`; where none of them ends for `slow_seconds`, others begin."""
+    """The dependencies and concurrency settings of an object restore.
+
+    `report_progress` receives each new reason for waiting, and a summary if the restore is interrupted. Up to
+    `concurrency` objects are written at a time. If no write finishes for `slow_seconds`, additional writes start.
+    """
 
     server: ObjectServer
     pause: Pause
@@ -164,24 +166,27 @@ class RestorePorts:
 
 
 def restore_objects(plan: Sequence[Planned], *, ports: RestorePorts) -> tuple[Restored, ...]:
-    """Bring back what the plan says, and return what became of it, in the plan's order. Raises Cancelled, and ApiUnreachable
-    where the server is gone; what was made until then stays."""
-    run = _Run(ports, [each for each in plan if each.action.writes])
+    """Execute a plan's writes and return their results in plan order.
+
+    Raises Cancelled on cancellation, and ApiUnreachable if the API server is down. Objects that were already restored
+    are kept.
+    """
+    run = _Run(ports, [planned for planned in plan if planned.action.writes])
     try:
         with ports.context.cancellation.on_cancel(run.calls.wake):
             run.carry_out()
     except (ApiUnreachable, Cancelled):
         run.end_calls()
-        done = sum(each.outcome.is_done for each in run.results.values())
+        done = sum(result.outcome.is_done for result in run.results.values())
         ports.tell(f"{count(done, 'object')} restored before the interruption")
         raise
     finally:
         run.calls.close()
-    return tuple(run.results[each.identity] for each in run.plan)
+    return tuple(run.results[planned.identity] for planned in run.plan)
 
 
 class _Run:
-    """One restore. All that it knows is changed in the thread of its caller; only the attempts run in others."""
+    """The state of one restore. Only the calling thread updates this state, while worker threads send the requests."""
 
     def __init__(self, ports: RestorePorts, plan: Sequence[Planned]) -> None:
         writer = ObjectWriter(ports.server, ports.pause, ports.context, ports.server.resources())
@@ -191,7 +196,7 @@ class _Run:
         self.namespaces = Namespaces(ports.server, writer)
         self.calls = Calls(self._attempt, at_once=ports.at_once, slow_seconds=ports.slow_seconds)
         self.results: dict[Identity, Restored] = {}
-        self._planned = {each.identity: each for each in plan}
+        self._planned = {planned.identity: planned for planned in plan}
         self._holds: dict[Identity, Hold] = {}
         self._unanswered: Counter[Identity] = Counter()
         self._slow: list[Identity] = []
@@ -200,29 +205,29 @@ class _Run:
         self._told: set[str] = set()
 
     def carry_out(self) -> None:
-        """Bring back everything, in rounds while that helps."""
+        """Restore all objects, and retry blocked objects for as long as the restore makes progress."""
         clock = self.ports.context.clock
         self._round(self.plan)
         self._ends_at = clock.monotonic() + _MOST_SECONDS
-        while waiting := [each for each in self.plan if each.identity not in self.results]:
-            if all(each.identity in self.calls.running for each in waiting):
+        while waiting := [planned for planned in self.plan if planned.identity not in self.results]:
+            if all(planned.identity in self.calls.running for planned in waiting):
                 self._hear()
                 continue
             if clock.monotonic() >= self._ends_at:
                 if not self.calls.running:
                     break
-                self._hear()  # what is on its way may still succeed; with new tries beside it, this would never end
+                self._hear()  # Running calls may still succeed. Start no new attempts, or the loop would never finish.
                 continue
             self.ports.pause(_ROUND_SECONDS)
             self.namespaces.look_again()
             self._round(waiting)
-        for each in waiting:
-            hold = self._holds.get(each.identity, Hold())
-            self.results[each.identity] = Restored(each, Outcome.WAITS, hold.cause, way_on=hold.way_on)
+        for planned in waiting:
+            blocker = self._holds.get(planned.identity, Hold())
+            self.results[planned.identity] = Restored(planned, Outcome.WAITS, blocker.cause, way_on=blocker.way_on)
         self._tell_slow()
 
     def end_calls(self) -> None:
-        """Hear how those calls end that are about to, so that what is told of them is true."""
+        """Wait for the calls that are about to finish, so that the reported progress is accurate."""
         while self.calls.brisk:
             with suppress(ApiUnreachable, Cancelled):
                 self._take(self.calls.wait())
@@ -233,29 +238,31 @@ class _Run:
 
     def _round(self, plan: Iterable[Planned]) -> None:
         """Try each object once."""
-        late: set[Identity] = set()
+        unfinished: set[Identity] = set()
         for wave in waves(plan):
             for planned in wave:
                 while self.calls.is_full:
                     self._hear()
                 self.ports.context.raise_if_cancelled()
-                if planned.identity not in self.calls.running and self._may_begin(planned, late):
+                if planned.identity not in self.calls.running and self._may_begin(planned, unfinished):
                     self.calls.begin(planned.identity)
             while self.calls.brisk:
                 self._hear()
-            late |= {each.identity for each in wave if each.identity not in self.results}
+            unfinished |= {planned.identity for planned in wave if planned.identity not in self.results}
         self._tell_why()
 
-    def _may_begin(self, planned: Planned, late: Container[Identity]) -> bool:
-        """Whether all is there that comes before an object."""
-        found = planned.found
-        if lacking := next((each for each in needed(found) if each in self._failed), None):
+    def _may_begin(self, planned: Planned, unfinished: Container[Identity]) -> bool:
+        """Return whether an object's dependencies are restored. If not, record the object as blocked or failed."""
+        stored = planned.found
+        if failed := next((dependency for dependency in needed(stored) if dependency in self._failed), None):
             self._failed.add(planned.identity)
             self._keep(
-                Restored(planned, Outcome.FAILED, f"the object depends on {lacking}, which could not be restored")
+                Restored(planned, Outcome.FAILED, f"the object depends on {failed}, which could not be restored")
             )
             return False
-        earlier = next((each for each in (*needed(found), *owners(found)) if each in late), None)
+        earlier = next(
+            (dependency for dependency in (*needed(stored), *owners(stored)) if dependency in unfinished), None
+        )
         if earlier is not None:
             self._holds[planned.identity] = self._holds.get(earlier, Hold())._replace(
                 cause=f"{earlier} must be restored first"
@@ -263,29 +270,32 @@ class _Run:
         return earlier is None
 
     def _hear(self) -> None:
-        """Wait until a call ends, or none does for a while. Raises Cancelled, and ApiUnreachable where the server is gone."""
+        """Wait briefly for a call to finish, and process its outcome.
+
+        Raises Cancelled on cancellation, and ApiUnreachable if the API server is down.
+        """
         self._take(self.calls.wait())
         self.ports.context.raise_if_cancelled()
 
-    def _take(self, ended: Ended[Identity, Restored] | None) -> None:
-        if ended is None:
-            for each in self.calls.running:
-                self._holds[each] = Hold("the API server has not responded yet, possibly because of a slow webhook")
+    def _take(self, completed: Ended[Identity, Restored] | None) -> None:
+        if completed is None:
+            for identity in self.calls.running:
+                self._holds[identity] = Hold("the API server has not responded yet, possibly because of a slow webhook")
             return
-        if ended.was_slow and ended.key not in self._slow:
-            self._slow.append(ended.key)
-        if ended.result is not None:
-            self._keep(ended.result)
-        elif isinstance(ended.error, Waits):
-            hold = self._holds[ended.key] = ended.error.hold
-            self._unanswered[ended.key] += ended.error.is_slow
-            if self._unanswered[ended.key] >= _SLOW_TRIES:
-                self._keep(Restored(self._planned[ended.key], Outcome.WAITS, hold.cause, way_on=hold.way_on))
-        elif ended.error is not None:
-            raise ended.error
+        if completed.was_slow and completed.key not in self._slow:
+            self._slow.append(completed.key)
+        if completed.result is not None:
+            self._keep(completed.result)
+        elif isinstance(completed.error, Waits):
+            blocker = self._holds[completed.key] = completed.error.hold
+            self._unanswered[completed.key] += completed.error.is_slow
+            if self._unanswered[completed.key] >= _SLOW_TRIES:
+                self._keep(Restored(self._planned[completed.key], Outcome.WAITS, blocker.cause, way_on=blocker.way_on))
+        elif completed.error is not None:
+            raise completed.error
 
     def _keep(self, result: Restored) -> None:
-        """Note how an object ended. While that happens, there is hope for the others."""
+        """Record an object's final result. This counts as progress, so it extends the retry deadline."""
         identity = result.planned.identity
         self.results[identity] = result
         self._ends_at = self.ports.context.clock.monotonic() + _MOST_SECONDS
@@ -293,14 +303,14 @@ class _Run:
             self._failed.add(identity)
 
     def _tell_why(self) -> None:
-        first = next((each.identity for each in self.plan if each.identity not in self.results), None)
+        first = next((planned.identity for planned in self.plan if planned.identity not in self.results), None)
         if first is None:
             return
-        hold = self._holds[first]
-        why = hint(plain(f"waiting to restore {first}: {hold.cause}"), hold.way_on)
-        if why not in self._told:  # a webhook that runs into its timeout is slow and refuses, in turns
-            self._told.add(why)
-            self.ports.tell(why)
+        blocker = self._holds[first]
+        message = hint(plain(f"waiting to restore {first}: {blocker.cause}"), blocker.way_on)
+        if message not in self._told:  # A webhook that times out alternates between two messages.
+            self._told.add(message)
+            self.ports.tell(message)
 
     def _tell_slow(self) -> None:
         if not self._slow:
@@ -308,35 +318,37 @@ class _Run:
         server = self.ports.server
         first = self._slow[0]
         resource = server.resources().of(self._planned[first].found)
-        asked = _webhooks_for(resource, server) if resource is not None else ()
+        webhooks = _webhooks_for(resource, server) if resource is not None else ()
         more = f" and {count(len(self._slow) - 1, 'other object')}" if len(self._slow) > 1 else ""
-        why = f"Admission webhooks that may have caused the delay: {', '.join(asked)}" if asked else SLOW_WAY_ON
-        self.ports.tell(hint(plain(f"The API server was slow to respond to the requests for {first}{more}."), why))
+        message = (
+            f"Admission webhooks that may have caused the delay: {', '.join(webhooks)}" if webhooks else SLOW_WAY_ON
+        )
+        self.ports.tell(hint(plain(f"The API server was slow to respond to the requests for {first}{more}."), message))
 
 
 def look_again(results: Iterable[Restored], *, server: ObjectServer) -> tuple[Restored, ...]:
-    """Return the results; what was created and is another object by now, or none, is gone again."""
+    """Return the results, updated to flag created objects that have since been deleted or replaced."""
     results = tuple(results)
     resources = server.resources()
-    alike: defaultdict[tuple[Resource, str], list[Restored]] = defaultdict(list)
-    for each in results:
-        resource = resources.of(each.planned.found)
-        if each.outcome is Outcome.CREATED and resource is not None:
-            alike[resource, each.planned.found.namespace].append(each)
-    seen: dict[Identity, Restored] = {}
-    for (resource, namespace), created in alike.items():
+    by_collection: defaultdict[tuple[Resource, str], list[Restored]] = defaultdict(list)
+    for result in results:
+        resource = resources.of(result.planned.found)
+        if result.outcome is Outcome.CREATED and resource is not None:
+            by_collection[resource, result.planned.found.namespace].append(result)
+    rechecked: dict[Identity, Restored] = {}
+    for (resource, namespace), created in by_collection.items():
         find = _finder(server, resource, namespace, is_for_many=len(created) >= _MANY)
-        seen |= {each.planned.identity: _seen_again(each, find) for each in created}
-    return tuple(seen.get(each.planned.identity, each) for each in results)
+        rechecked |= {result.planned.identity: _seen_again(result, find) for result in created}
+    return tuple(rechecked.get(result.planned.identity, result) for result in results)
 
 
 def _finder(
     server: ObjectServer, resource: Resource, namespace: str, *, is_for_many: bool
 ) -> Callable[[str], Document | None]:
-    """Return what finds an object of a collection by its name: of many that are looked for, all are asked for at once."""
+    """Return a function that gets a live object by name. With `use_list`, one list request prefetches all objects."""
     if is_for_many:
-        with suppress(KubernetesError):  # who may not list may be allowed to get
-            listed = {each["metadata"]["name"]: each for each in server.list(resource, namespace, only_metadata=True)}
+        with suppress(KubernetesError):  # A user without `list` permission may still have `get` permission.
+            listed = {live["metadata"]["name"]: live for live in server.list(resource, namespace, only_metadata=True)}
             return listed.get
     return lambda name: server.get(resource, namespace, name)
 
@@ -357,7 +369,7 @@ def _seen_again(result: Restored, find: Callable[[str], Document | None]) -> Res
 
 @dataclass(frozen=True, slots=True)
 class CarriedOut:
-    """What became of a plan. In `plan`, what was planned again stands as it was in the end."""
+    """The results of a restore and its final plan, which includes any entries that were planned again."""
 
     plan: tuple[Planned, ...]
     results: tuple[Restored, ...]
@@ -365,56 +377,57 @@ class CarriedOut:
 
 def carry_out_confirmed(
     plan: Sequence[Planned],
-    found: FoundObjects,
+    matches: FoundObjects,
     *,
     server: ObjectServer,
     terms: RestoreTerms,
     write: Callable[[Sequence[Planned]], Sequence[Restored]],
     confirms: Callable[[Sequence[Planned]], bool],
 ) -> CarriedOut:
-    """Write a confirmed plan. `found` is what it was made for; `confirms` shows a new plan and returns whether it may be written.
+    """Execute a confirmed plan for `matches`, and plan again for objects that were edited in the meantime.
 
-    What was edited and is not confirmed again ends as `changed-since`, with what differs now.
+    `confirm` shows a new plan and returns whether the user accepts it. If the user declines, the edited objects get the
+    outcome `changed-since`, with their current differences.
     """
-    planned = {each.identity: each for each in plan}
-    results: dict[Identity, Restored] = {each.planned.identity: each for each in write(plan)}
+    final_plan = {planned.identity: planned for planned in plan}
+    results: dict[Identity, Restored] = {result.planned.identity: result for result in write(plan)}
     for _ in range(_MOST_TIMES):
-        edited = {name for name, each in results.items() if each.outcome is Outcome.CHANGED_SINCE}
+        edited = {identity for identity, result in results.items() if result.outcome is Outcome.CHANGED_SINCE}
         if not edited:
             break
-        objects = tuple(each for each in found.objects if each.identity in edited)
-        anew = plan_restore(replace(found, objects=objects, deletions={}), server=server, terms=terms)
-        to_write = [each for each in anew if each.action.writes]
-        if to_write and not confirms(anew):
-            reasons = {each.identity: each.reason for each in anew}
-            results |= {name: replace(results[name], detail=reasons.get(name, "")) for name in edited}
+        objects = tuple(stored for stored in matches.objects if stored.identity in edited)
+        new_plan = plan_restore(replace(matches, objects=objects, deletions={}), server=server, terms=terms)
+        to_write = [planned for planned in new_plan if planned.action.writes]
+        if to_write and not confirms(new_plan):
+            reasons = {planned.identity: planned.reason for planned in new_plan}
+            results |= {identity: replace(results[identity], detail=reasons.get(identity, "")) for identity in edited}
             break
-        planned |= {each.identity: each for each in anew}
-        for name in edited:  # what needs no write any more, or cannot be done now, stands in the plan
-            del results[name]
-        results |= {each.planned.identity: each for each in (write(to_write) if to_write else ())}
-    return CarriedOut(tuple(planned.values()), tuple(results.values()))
+        final_plan |= {planned.identity: planned for planned in new_plan}
+        for identity in edited:  # Objects that will no longer be written appear only in the plan.
+            del results[identity]
+        results |= {result.planned.identity: result for result in (write(to_write) if to_write else ())}
+    return CarriedOut(tuple(final_plan.values()), tuple(results.values()))
 
 
 def carry_out_for_good(
     draft: Draft, *, terms: RestoreTerms, ports: RestorePorts, confirms: Callable[[Sequence[Planned]], bool]
 ) -> CarriedOut:
-    """Write a confirmed draft, and look at what was created once more, a little later. `confirms` as above.
+    """Execute a confirmed draft, wait briefly, and check that the created objects still exist.
 
-    Raises as `restore_objects`.
+    See `execute_confirmed_plan` for `confirm`, and `restore_objects` for the errors.
     """
     clock = ports.context.clock
-    begun = ports.context.clock.monotonic()
+    started = ports.context.clock.monotonic()
     write = partial(restore_objects, ports=ports)
     done = carry_out_confirmed(
         draft.plan, draft.found, server=ports.server, terms=terms, write=write, confirms=confirms
     )
-    made = sum(each.outcome is Outcome.CREATED for each in done.results)
-    if made:
-        took = duration(timedelta(seconds=clock.monotonic() - begun))
+    created_count = sum(result.outcome is Outcome.CREATED for result in done.results)
+    if created_count:
+        elapsed = duration(timedelta(seconds=clock.monotonic() - started))
         ports.tell(
-            f"{count(made, 'object')} created in {took}; waiting {LOOK_AGAIN_SECONDS:g} s to check for unexpected "
-            "deletions"
+            f"{count(created_count, 'object')} created in {elapsed}; waiting {LOOK_AGAIN_SECONDS:g} s to check "
+            "for unexpected deletions"
         )
         try:
             ports.pause(LOOK_AGAIN_SECONDS)
