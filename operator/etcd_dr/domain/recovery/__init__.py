@@ -1,13 +1,12 @@
-"""Recovery as values and pure rules: what is seen, what it means, what can be done, what was decided, what happened.
+"""Data types and decision logic for recovering an etcd cluster. This package performs no I/O.
 
-    assessment   the verdict on each member and on the quorum, with its evidence
-    candidate    one option, with its loss, its duration and what it does to each node
-    losses       what an option gives up; estimates: what time and room it takes
-    planner      which option is recommended, and the plan of the one that was chosen
-    steps        one typed step of a plan, with its check and its undo
-    journal      what happened to a plan, entry by entry; status: how far it is
+The main modules, in the order in which a recovery uses them:
 
-No module here looks at anything by itself: observations come in, decisions with their reasons go out.
+- `assessor` determines the state of each member and of the quorum. `assessment` defines its input and result.
+- `candidate` describes a proposed recovery method, and `losses` calculates the data that it would lose.
+- `planner` recommends a candidate and builds the plan for the one that the user selects.
+- `steps` defines the steps of a plan, including how each is checked and undone.
+- `journal` records the execution of a plan, and `status` summarizes its progress.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Selects the recovery methods that `etcd-dr restore` offers before it restores a snapshot."""
+"""Select the safer recovery methods that `etcd-dr restore` offers before it restores a snapshot."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ def less_destructive_methods(
         # The other methods continue with the cluster's current data, which may be less than the store has.
         return assessment.setback is None
 
-    methods = [each for each in candidates if each.is_possible and each.way not in (Way.NOTHING, Way.RESTORE)]
+    methods = [
+        candidate
+        for candidate in candidates
+        if candidate.is_possible and candidate.way not in (Way.NOTHING, Way.RESTORE)
+    ]
     return list(filter(may_keep_more, methods))
 
 

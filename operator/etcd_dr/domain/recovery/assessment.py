@@ -1,12 +1,13 @@
-"""What is known of a cluster before anything is proposed: what was gathered, the verdict on each member, and the quorum.
+"""The input and result types of a cluster assessment, and the rules that determine its quorum status.
 
-- "Lost for good" follows only from evidence on the node (wiped, damaged, another cluster's data) or from a person's
-  explicit statement about that member. Silence is never enough: then it is `CANNOT_TELL`, with what would tell.
-- Each verdict carries its evidence as sentences that a person can check.
-- A statement never overrules what is seen: a member that answers is not lost, whatever was stated (`contradiction`).
-- What could not be looked at is a failure in what was gathered, never a gap.
-- The quorum is held where etcd itself says so. Otherwise it is arithmetic on voters: lost for good only when even all
-  unknown ones together with the rest would be no majority. Members that run and refuse only us may hold it.
+- A member is permanently lost only if its data is wiped, damaged or from another cluster, or if the user declares it
+  lost. A member that is merely unreachable has an unknown state.
+- Each verdict includes evidence that the user can check.
+- A user's declaration never overrides an observation. For example, a responding member is not considered lost.
+- A failed probe is recorded in the input as a failure. It is never omitted.
+- The cluster has quorum if etcd confirms it. Quorum is permanently lost if the remaining voting members, including
+  those in an unknown state, cannot form a majority.
+- Running members that reject connections from etcd-dr may still have quorum.
 """
 
 from __future__ import annotations
@@ -38,14 +39,14 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 class Statement(StrEnum):
-    """What a person said about a member that cannot be seen."""
+    """The state that the user declared, with `--lost` or `--intact`, for a member that cannot be inspected."""
 
     LOST = "lost"
     INTACT = "intact"
 
 
 class MemberVerdict(StrEnum):
-    """Where a member stands, best first."""
+    """The assessed state of a member, ordered from best to worst."""
 
     HEALTHY = "healthy"
     """The member responds and is part of the quorum."""
@@ -75,7 +76,6 @@ class MemberVerdict(StrEnum):
 
     @property
     def label(self) -> str:
-        """The verdict as it is displayed."""
         return _VERDICT_LABELS.get(self, self.value)
 
     @property
@@ -84,7 +84,7 @@ class MemberVerdict(StrEnum):
 
     @property
     def may_vote_again(self) -> bool:
-        """Whether it votes now, or would once it is started."""
+        """Whether the member is voting, or would vote after it is started."""
         return self in (
             MemberVerdict.HEALTHY,
             MemberVerdict.ANSWERS,
@@ -120,28 +120,28 @@ _CAUSE_LABELS = {
 
 
 def cause_label(cause: Cause) -> str:
-    """Return a cause as it is displayed."""
     return _CAUSE_LABELS.get(cause, cause.value)
 
 
 @dataclass(frozen=True, slots=True)
 class MemberAssessment:
-    """The assessment of one member. `node` is its configured node, or empty if unknown.
+    """The assessed state of one member, with the supporting evidence.
 
+    - `node` is the name of the member's configured node, or empty if unknown.
     - `id` is None if the member appears only in the configuration.
-    - `revision`, `raft_term` and `applied_index` are the latest observed values, from the process or from its disk.
+    - `revision`, `raft_term` and `applied_index` are the latest values read from the process or its disk.
     - `cause` is the reason why the member is down, if known.
-    - `can_be_source`: its database was inspected and is usable for a new cluster.
-    - `is_live`: it responds, regardless of the state of its data.
+    - `can_be_source` is true if the database was inspected and can be used to build a new cluster.
     - `endpoint` is the client URL that this machine uses.
-    - `history` is the ID of the cluster that its data belongs to, if known.
-    - `began_anew`: it serves a cluster that was bootstrapped again empty under the old ID.
-    - `is_outlived`: the other members may have been bootstrapped again, and this member has the earlier data.
-    - `refuses_us`: it rejects our connections but may serve other clients.
-    - `predates_recovery`: a later recovery of this cluster superseded its data.
-
-    The evidence is `member` (its entry in the member list, or None) and `look` (the inspection of its node). `seen`
-    responded as this member, `foreign` responded as a member of another cluster, and `tried` did not respond.
+    - `is_live` is true if the member responds, regardless of the state of its data.
+    - `data_cluster_id` is the ID of the cluster that the data belongs to, if known.
+    - `is_rebootstrapped` is true if the member started a new, empty cluster with the old cluster ID.
+    - `predates_rebootstrap` is true if the other members may have done so, and this member has the earlier data.
+    - `predates_recovery` is true if a later recovery superseded the member's data.
+    - `rejects_client` is true if the member rejects connections from etcd-dr but may be serving other clients.
+    - `member` is the entry in the member list, and `inspection` is the result of inspecting the node.
+    - `observation` is set if the endpoint responded as this member, and `foreign_observation` if it responded as a
+      member of another cluster. `failed_endpoints` did not respond.
     """
 
     name: str
@@ -179,17 +179,20 @@ class MemberAssessment:
 
     @property
     def launch(self) -> Launch | None:
-        """How its node starts etcd, where that was seen."""
+        """The etcd startup settings on the member's node, or None if they are unknown."""
         return self.node_state.value.etcd if self.node_state.value else None
 
     @property
     def launched_name(self) -> str:
-        """The name that its node starts etcd with; a learner that never started has no other."""
+        """The member name from the node's etcd settings, falling back to `name`.
+
+        A learner that has never started has no name in the member list.
+        """
         return self.launch.member_name if self.launch is not None and self.launch.member_name else self.name
 
     @property
     def why_not_started(self) -> str:
-        """Why its etcd may not be started on its node, whatever data it gets; empty: it may."""
+        """The reason why it is unsafe to start etcd on this node with any data, or an empty string."""
         if self.launch is None or not self.launch.forces_new_cluster:
             return ""
         return hint(
@@ -199,12 +202,12 @@ class MemberAssessment:
 
     @property
     def is_connected(self) -> bool:
-        """Whether it answers as a member of this cluster, whatever its data is worth."""
+        """Whether the member responds as part of this cluster, even if its data is damaged."""
         return self.is_live and self.verdict is not MemberVerdict.FOREIGN
 
     @property
     def is_silent(self) -> bool:
-        """Whether its process was seen to run and it does not answer: it waits for others, or it hangs."""
+        """Whether etcd is running but not responding, for example because it hangs or is waiting for its peers."""
         state = self.node_state.value
         return not self.is_live and state is not None and state.is_running is True
 
@@ -214,33 +217,32 @@ class MemberAssessment:
 
     @property
     def talos(self) -> TalosReport | None:
-        """What Talos says of its node, where that was seen."""
         return self.node_state.value.talos if self.node_state.value else None
 
     @property
     def written_at(self) -> datetime | None:
-        """When its data was last written, where that was seen."""
+        """The modification time of the member's data, or None if it is unknown."""
         return self.data.written_at if self.data is not None else None
 
     @property
     def is_empty(self) -> bool:
-        """Whether its data directory was seen, and nothing of a member is there."""
+        """Whether the data directory was inspected and contains no member data."""
         return self.data is not None and self.data.is_empty
 
     @property
     def has_data(self) -> bool:
-        """Whether something of a member was seen in its data directory."""
+        """Whether the data directory was inspected and contains member data."""
         return self.data is not None and not self.data.is_empty
 
     @property
     def is_witness(self) -> bool:
-        """Whether it answers, or has data, of this cluster's own history."""
-        has_lost_all = self.verdict in (MemberVerdict.FOREIGN, MemberVerdict.WIPED)
-        return (self.is_live or self.has_data) and not has_lost_all
+        """Whether the member responds or has data on disk, and is neither wiped nor part of another cluster."""
+        is_foreign_or_wiped = self.verdict in (MemberVerdict.FOREIGN, MemberVerdict.WIPED)
+        return (self.is_live or self.has_data) and not is_foreign_or_wiped
 
 
 class QuorumStatus(StrEnum):
-    """What the members' verdicts mean for the quorum."""
+    """Whether the cluster has quorum and, if not, whether it can regain it."""
 
     HELD = "held"
     MAY_RETURN = "may-return"
@@ -252,13 +254,13 @@ class QuorumStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Setback:
-    """Evidence that the cluster lacks data that it had before, for example after a bootstrap on empty disks.
+    """Evidence that the cluster is missing data that it once had, for example after a bootstrap on empty disks.
 
-    `lost` describes the data that stays lost if the cluster continues as it is. `new_revisions` is the most that the
-    cluster can have written since it lost the data. `command` plans a restore of the missing data, if the store has it.
-
-    If the evidence is a comparison between members, `survivors` are the names of the members that still have the data,
-    and `emptied_members` are the names of the members that lack it.
+    - `loss_description` describes the data that remains lost if no action is taken.
+    - `new_revisions` is an upper bound on the number of revisions written since the loss.
+    - `command` plans a restore of the missing data, if the store has it.
+    - `survivors` are the members that still have the data, and `emptied_members` are the members that lack it. Both are
+      set only if the regression was detected by comparing members.
     """
 
     finding: str
@@ -271,32 +273,33 @@ class Setback:
 
     @property
     def reason(self) -> str:
-        """The finding, the advice and the command as one problem description."""
+        """A problem description that combines the finding, the advice and the restore command."""
         return hint(self.finding, self.advice, self.restore_hint)
 
     @property
     def restore_hint(self) -> str:
-        """How to restore the missing data. Empty if the store does not have it."""
+        """Instructions for restoring the missing data, or an empty string if the store does not have it."""
         return hint("To restore the data from the store, run:", ShellCommand(self.command)) if self.command else ""
 
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """The verdicts for a cluster and their evidence. Members are sorted by name.
+    """The assessed state of a cluster and its members, which are sorted by name.
 
-    - `cluster_id` is the old cluster's ID, and `known_cluster_ids` are all IDs that it has had.
-    - `highest_revision_seen` covers live members, data directories and manifests. It is None if unknown.
-    - `own_revision` is the highest revision among the members that have this cluster's history.
-    - `last_alive_at` is the last time at which the cluster is known to have served requests, or None.
-    - `would_tell` lists the commands or checks that would resolve `CANNOT_TELL`.
-    - `dispute` is set if the members' data differs and the correct copy cannot be determined. The user must decide.
-    - `setback` is set if the cluster had more data before and may have been bootstrapped again. It is also a dispute.
-    - `statements` are the user's declarations, by member.
-    - `alarms` are the active alarm types, including those of members that no longer exist.
-    - `blinded` is the local reason why no member could be queried. It blocks all methods, because members may be alive.
-    - `written` has the revisions that the members' and snapshots' logs wrote. A revision bump skipped the others.
-    - `urgent` lists the steps to take first, with commands, because data is about to be lost.
-    - `server` is set if a distribution such as k3s runs etcd itself.
+    - `cluster_id` is the cluster's ID before the recovery, and `known_cluster_ids` are all IDs that it has had.
+    - `diagnostic_steps` tell the user how to resolve a quorum status of `CANNOT_TELL`.
+    - `highest_observed_revision` covers live members, data directories and the store. It is None if unknown.
+    - `highest_member_revision` covers only the members whose data belongs to this cluster.
+    - `last_alive_at` is the last time at which the cluster is known to have served requests.
+    - `data_conflict` is set if copies of the data differ and the user must decide which is correct.
+    - `regression` is set if the cluster is missing data that it once had. It implies `data_conflict`.
+    - `declarations` are the `--lost` and `--intact` arguments, by member or node name.
+    - `alarms` are the active alarm types, including alarms for members that no longer exist.
+    - `access_problem` explains why this machine cannot query the members. It blocks all recovery methods, because the
+      cluster may still be running.
+    - `written_revisions` are the revision ranges that were actually written, as opposed to skipped by a revision bump.
+    - `urgent_actions` are instructions for preventing imminent data loss.
+    - `server` is set if etcd is managed by a Kubernetes distribution such as k3s.
     """
 
     cluster: str
@@ -323,61 +326,65 @@ class Assessment:
     server: Server | None = None
 
     def revisions_between(self, after: int | None, up_to: int | None) -> int | None:
-        """Return how many revisions were written in between; None: a recovery raised them there, so that is not known."""
+        """Return the number of revisions written in the range, or None if a revision bump makes it unknown."""
         return revisions_between(self.written, after=after or 0, up_to=up_to or 0)
 
     @property
     def is_held(self) -> bool:
-        """Whether the cluster has its quorum, and serves."""
         return self.quorum is QuorumStatus.HELD
 
     @property
     def data_warning(self) -> str:
-        """A headline if the cluster is missing data or its members disagree. It takes precedence over the quorum."""
+        """A warning if the cluster is missing data or its members disagree, or an empty string.
+
+        Reports give this warning priority over the quorum status.
+        """
         if self.setback is not None and self.is_held:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
         if self.setback is not None:
             return "DATA LOSS: quorum is lost, and starting the members will not recover all of the cluster's data"
         if not self.is_held:
             return ""
-        own_revision = self.own_revision or 0
-        if ahead := [m.name for m in self.rivals if m.is_outlived or (m.revision or 0) > own_revision]:
+        cluster_revision = self.own_revision or 0
+        if ahead := [m.name for m in self.rivals if m.is_outlived or (m.revision or 0) > cluster_revision]:
             return f"POSSIBLE DATA LOSS: the running cluster may be missing data that is stored on {', '.join(ahead)}"
         return "the members have conflicting data" if self.dispute else ""
 
     @property
     def is_talos(self) -> bool:
-        """Whether the nodes have no shell: they are rebooted, wiped and bootstrapped through Talos' machine API."""
+        """Whether the nodes are managed through the Talos machine API instead of a shell."""
         return platform_named(self.platform).has_machine_api
 
     @property
     def owners(self) -> tuple[Owner, ...]:
-        """What else writes the members' StatefulSet or their data, paused or not."""
+        """The controllers and tools that also modify the members' StatefulSet or data, including paused ones."""
         states = (member.node_state.value for member in self.members)
         return next((state.owners for state in states if state is not None and state.owners), ())
 
     @property
     def pods(self) -> StatefulSetReport | None:
-        """The StatefulSet that the members run in."""
+        """The report on the StatefulSet that runs the members, or None if there is no such report."""
         states = (member.node_state.value for member in self.members)
         return next((state.pods for state in states if state is not None and state.pods is not None), None)
 
     def pasted(self, command: str, member: MemberAssessment) -> str:
-        """Return a command of the platform on this member, with the names of namespace and pods where it has such."""
+        """Fill in a command's namespace and pod placeholders for `member`, if etcd runs in a StatefulSet."""
         if self.pods is None:
             return command
-        serving = (each.node for each in self.members if each.verdict is MemberVerdict.HEALTHY and each.node)
+        serving = (other.node for other in self.members if other.verdict is MemberVerdict.HEALTHY and other.node)
         return self.pods.named_in(command, pod=member.node or "POD", serving=next(serving, "POD"))
 
     @property
     def two_clusters(self) -> str:
-        """Why the nodes may be two clusters, by the member lists that Talos shows on each; empty: these agree."""
-        lists = {m.node: m.talos.listed_ids for m in self.members if m.talos is not None and m.talos.listed_ids}
-        if len(set(lists.values())) < 2:
+        """A problem description if the Talos nodes report different member lists, or an empty string."""
+        member_ids_by_node = {
+            m.node: m.talos.listed_ids for m in self.members if m.talos is not None and m.talos.listed_ids
+        }
+        if len(set(member_ids_by_node.values())) < 2:
             return ""
-        named = "; ".join(f"{node} lists {', '.join(map(id_text, ids))}" for node, ids in lists.items())
+        details = "; ".join(f"{node} lists {', '.join(map(id_text, ids))}" for node, ids in member_ids_by_node.items())
         return hint(
-            f"the nodes have different member lists, so there may be two clusters ({named})",
+            f"the nodes have different member lists, so there may be two clusters ({details})",
             "Save a snapshot of each cluster:",
             ShellCommand("etcd-dr snapshot save --endpoint NODE"),
             "Then decide which cluster to keep, and manually wipe the nodes of the other cluster.",
@@ -385,7 +392,7 @@ class Assessment:
 
     @property
     def identity_label(self) -> str:
-        """What `cluster_id` is, for a person: Talos has no call for etcd's, so one is derived from its own."""
+        """The display label for `cluster_id`. Talos does not expose etcd's cluster ID, so a derived ID is used."""
         return "cluster ID (derived from the Talos CA, not reported by etcd)" if self.is_talos else "etcd cluster ID"
 
     @property
@@ -398,20 +405,20 @@ class Assessment:
 
     @property
     def live_database_bytes(self) -> int:
-        """How much a member that joins receives."""
+        """The size of the largest responding member's database, which estimates the transfer to a joining member."""
         return max((member.database_bytes or 0 for member in self.answering), default=0)
 
     @property
     def lowest_live_revision(self) -> int:
-        """The revision that the cluster must have at least when it serves again: the highest that its members show."""
+        """The minimum revision expected after a restart, which is the highest among the members that can vote."""
         return max((m.revision or 0 for m in self.members if m.verdict.may_vote_again), default=0)
 
     @property
     def rivals(self) -> tuple[MemberAssessment, ...]:
-        """Members whose data is of another history, and may hold what this one has not.
+        """The members that have another cluster's data, which may include writes that this cluster lacks.
 
-        Not among them: one at revision 1, where nothing was ever written, and data of this cluster before a recovery,
-        which raised the revisions above everything that was there.
+        Members at revision 1 are excluded because they have no writes. Data from before a recovery of this cluster is
+        also excluded, because the recovery superseded it and bumped the revision above it.
         """
         return tuple(m for m in self.members if m.verdict is MemberVerdict.FOREIGN and not self._is_behind_us(m))
 
@@ -419,18 +426,29 @@ class Assessment:
         return member.revision is not None and (member.revision <= 1 or member.predates_recovery)
 
     def absent_ids(self, serving: Iterable[MemberAssessment]) -> tuple[str, ...]:
-        """Return the ids of the listed members that are not among these; no step waits for them.
+        """Return the IDs of the members that are not in `serving`, so that recovery steps do not wait for them.
 
-        Without a live list or a snapshot, only the members' own databases know who is in the list.
+        The member lists in the nodes' databases are included. They are the only source if no member responds and there
+        is no snapshot.
         """
-        names = {member.name for member in serving}
-        served = {each for m in self.members if m.name in names for each in (m.id, m.data and m.data.member_id)}
-        listed = [m.id for m in self.members if m.id is not None and m.name not in names]
-        listed += [each for m in self.members if m.data and m.data.peek for each in m.data.peek.peer_urls]
-        return tuple(dict.fromkeys(id_text(each) for each in listed if each not in served))
+        serving_names = {member.name for member in serving}
+        serving_ids: set[int | None] = set()
+        listed_ids: list[int] = []
+        for member in self.members:
+            if member.name in serving_names:
+                serving_ids.add(member.id)
+                if member.data is not None:
+                    serving_ids.add(member.data.member_id)
+            elif member.id is not None:
+                listed_ids.append(member.id)
+
+        for member in self.members:
+            if member.data and member.data.peek:
+                listed_ids.extend(member.data.peek.peer_urls.keys())
+        return tuple(dict.fromkeys(id_text(member_id) for member_id in listed_ids if member_id not in serving_ids))
 
     def member(self, name: str) -> MemberAssessment:
-        """Return the member of that name. Raises KeyError."""
+        """Return the member with the given name. Raises KeyError if it does not exist."""
         for member in self.members:
             if member.name == name:
                 return member
@@ -439,7 +457,7 @@ class Assessment:
 
 @dataclass(frozen=True, slots=True)
 class NodeLook:
-    """One configured node and what the look at it gave. `place` is where it is, for a person (`ssh root@10.0.0.4`)."""
+    """The result of inspecting a configured node. `location` is for display, such as `ssh root@10.0.0.4`."""
 
     node: str
     place: str
@@ -456,7 +474,7 @@ class NodeLook:
 
 @dataclass(frozen=True, slots=True)
 class MemberHash:
-    """What one live member answered when it was asked for its hash."""
+    """A member's response to a HashKV request."""
 
     member_id: int
     hash_kv: HashKv
@@ -464,13 +482,16 @@ class MemberHash:
 
 @dataclass(frozen=True, slots=True)
 class Gathered:
-    """Everything that was looked at before anything is judged.
+    """The information collected from the members, the nodes and the store for an assessment.
 
-    `marker_cluster_ids` are those of the store's marker, oldest first; `marker_problem` says why it could not be
-    read. `hashes` are of one moment, as far as members could be asked. `statements` are by member or node name.
-    `in_progress` tells of a recovery of this cluster that has not ended: it may be under way, or was left. `log` is
-    what the log of changes covers, by its names in the store. `server` is what the settings say of a distribution
-    that runs etcd itself. `is_observed_last`: the members were asked after their nodes had been looked at.
+    - `marker_cluster_ids` are the IDs in the store's cluster marker, oldest first. `marker_problem` is set if the
+      marker could not be read.
+    - `hashes` are the available HashKV responses, all requested for the same revision.
+    - `declarations` are keyed by member or node name.
+    - `in_progress` describes an unfinished recovery of this cluster, which may be running or abandoned.
+    - `log` is the extent of the change log, derived from the object names in the store.
+    - `server` is the configured Kubernetes distribution that manages etcd, if any.
+    - `is_observed_last` is true if the members were queried after their nodes were inspected.
     """
 
     cluster: str
@@ -490,37 +511,39 @@ class Gathered:
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
-        """All committed snapshots, oldest first; none where the store could not be asked."""
+        """The committed snapshots, oldest first. Empty if the store could not be read."""
         return self.catalogue.value.snapshots if self.catalogue.value else ()
 
     def misrecorded(
         self, cluster_id: int | None = None, *, settled: Collection[Member] = ()
     ) -> tuple[MisrecordedMember, ...]:
-        """Return whom member lists are wrong about, by the databases on the nodes and by the newest snapshot.
+        """Return the incorrect member list entries, based on the nodes' databases and the newest snapshot.
 
-        Votes are facts of an id in any cluster. Who was removed is one of `cluster_id` only, and left out without it.
-        `settled` are members of the live list that nobody promotes at this moment: what raft has them as in the
-        database of a member that runs is so now.
+        Evidence about a member's voting role is accepted from any cluster. Evidence of a removal must come from the
+        cluster `cluster_id`, so removals are omitted if it is None.
+
+        `settled` contains the members of the live list that cannot be in the middle of a promotion. For these members,
+        the Raft configuration in a running member's database is current.
         """
-        found: list[MisrecordedMember] = []
-        ids = {member.id for member in settled}
-        for look in self.looks:
-            state = look.node_state.value
+        entries: list[MisrecordedMember] = []
+        settled_ids = {member.id for member in settled}
+        for inspection in self.looks:
+            state = inspection.node_state.value
             stored = state.stored_members if state is not None else None
-            if state is not None and look.data is not None and stored is not None:
-                is_same = cluster_id is not None and look.data.cluster_id == cluster_id
-                found += _of_cluster(stored.misrecorded(), is_same=is_same)
+            if state is not None and inspection.data is not None and stored is not None:
+                is_same_cluster = cluster_id is not None and inspection.data.cluster_id == cluster_id
+                entries += _of_cluster(stored.misrecorded(), is_same=is_same_cluster)
                 if state.is_running is True:
                     compared = stored.misrecorded(settled)
-                    found += (m for m in compared if m.id in ids and m.is_really is Misrecorded.LEARNER)
+                    entries += (m for m in compared if m.id in settled_ids and m.is_really is Misrecorded.LEARNER)
         for snapshot in self.snapshots[-1:]:
-            is_same = cluster_id is not None and snapshot.summary.cluster_id == id_text(cluster_id)
-            found += _of_cluster(snapshot.manifest.database.misrecorded_members, is_same=is_same)
-        return tuple(dict.fromkeys(found))
+            is_same_cluster = cluster_id is not None and snapshot.summary.cluster_id == id_text(cluster_id)
+            entries += _of_cluster(snapshot.manifest.database.misrecorded_members, is_same=is_same_cluster)
+        return tuple(dict.fromkeys(entries))
 
 
-def _of_cluster(found: Iterable[MisrecordedMember], *, is_same: bool) -> Iterator[MisrecordedMember]:
-    return (each for each in found if is_same or each.is_really is not Misrecorded.REMOVED)
+def _of_cluster(entries: Iterable[MisrecordedMember], *, is_same: bool) -> Iterator[MisrecordedMember]:
+    return (entry for entry in entries if is_same or entry.is_really is not Misrecorded.REMOVED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -533,7 +556,10 @@ class QuorumFinding:
 def judge_voters(
     members: Sequence[MemberAssessment], *, is_held: bool, held_because: str, blinded: str = ""
 ) -> QuorumFinding:
-    """Return what the members' verdicts mean for the quorum. `blinded`: why their silence says nothing (`Assessment`)."""
+    """Derive the quorum status from the verdicts of the voting members.
+
+    `access_problem` is set if this machine cannot query the members, in which case they may still be running.
+    """
     voters = [member for member in members if member.is_voter]
     if is_held:
         return QuorumFinding(QuorumStatus.HELD, held_because)
@@ -550,36 +576,36 @@ def judge_voters(
             ),
         )
     needed = quorum_size(len(voters))
-    able = [m for m in voters if m.verdict.may_vote_again]
+    intact = [m for m in voters if m.verdict.may_vote_again]
     lost = [m for m in voters if m.verdict.is_lost_for_good]
-    unknown = [m for m in voters if m not in able and m not in lost]
+    unknown = [m for m in voters if m not in intact and m not in lost]
     sentences = (
         f"quorum requires {needed} of {count(len(voters), 'voting member')}",
-        _about(able, "still has its data", "still have their data"),
+        _about(intact, "still has its data", "still have their data"),
         _about(lost, "is lost", "are lost"),
         _about(unknown, "is in an unknown state", "are in an unknown state"),
     )
-    counted = ". ".join(filter(None, sentences))
-    if len(able) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in able):
+    summary = ". ".join(filter(None, sentences))
+    if len(intact) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in intact):
         return QuorumFinding(
             QuorumStatus.LOST_FOR_GOOD,
-            f"{counted}. The members cannot reach each other because all of their addresses have changed. If you "
+            f"{summary}. The members cannot reach each other because all of their addresses have changed. If you "
             "restore the old addresses, the cluster regains quorum without data loss",
         )
-    if len(able) >= needed:
-        return _not_seen(blinded) if blinded else QuorumFinding(QuorumStatus.MAY_RETURN, counted)
+    if len(intact) >= needed:
+        return _not_seen(blinded) if blinded else QuorumFinding(QuorumStatus.MAY_RETURN, summary)
     if len(voters) - len(lost) < needed:
-        return QuorumFinding(QuorumStatus.LOST_FOR_GOOD, counted)
-    return QuorumFinding(QuorumStatus.CANNOT_TELL, counted, tuple(_would_tell(m) for m in unknown))
+        return QuorumFinding(QuorumStatus.LOST_FOR_GOOD, summary)
+    return QuorumFinding(QuorumStatus.CANNOT_TELL, summary, tuple(_would_tell(m) for m in unknown))
 
 
-def _not_seen(blinded: str) -> QuorumFinding:
+def _not_seen(access_problem: str) -> QuorumFinding:
     return QuorumFinding(
         QuorumStatus.CANNOT_TELL,
-        f"cannot check from this machine whether the cluster has quorum: {problem_summary(blinded)}",
+        f"cannot check from this machine whether the cluster has quorum: {problem_summary(access_problem)}",
         (
             hint(
-                problem_advice(blinded),
+                problem_advice(access_problem),
                 "Fix this problem, then run the assessment again:",
                 ShellCommand("etcd-dr recover assess"),
             ),
@@ -620,10 +646,10 @@ def _would_tell(member: MemberAssessment) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Present:
-    """What is seen now, beside what is told of a recovery that is over: its journal was true then, and says nothing of now.
+    """The current state of a cluster, which is displayed next to the result of a past recovery.
 
-    `next_step` is the command that goes on from here; empty: nothing needs to be done. A cluster that serves and has
-    less than before is not well: it may have begun anew with empty disks.
+    `next_step` is the command to run next, or empty if no action is needed. A cluster that has quorum but is missing
+    data is not healthy, because it may have been bootstrapped again on empty disks.
     """
 
     seen_at: datetime
@@ -634,22 +660,24 @@ class Present:
 
     @property
     def is_well(self) -> bool:
-        """Whether the cluster serves with all that it had."""
+        """Whether the cluster has quorum and no known data loss or conflict."""
         return not self.next_step
 
     @property
     def is_down(self) -> bool:
-        """Whether it is known that the cluster does not serve, or serves with less than it had."""
+        """Whether the cluster is known to have lost quorum, or to have missing or conflicting data."""
         return not self.is_well and self.quorum is not QuorumStatus.CANNOT_TELL
 
     @classmethod
     def of(cls, assessment: Assessment) -> Present:
-        seen_at = assessment.assessed_at
+        observed_at = assessment.assessed_at
         quorum = assessment.quorum
         reason = assessment.reason
         problem = assessment.setback.finding if assessment.setback else problem_summary(assessment.dispute)
         if quorum is QuorumStatus.HELD and not problem:
-            return cls(seen_at, quorum, reason, data_warning=assessment.data_warning)
+            return cls(observed_at, quorum, reason, data_warning=assessment.data_warning)
         if quorum is QuorumStatus.CANNOT_TELL:
-            return cls(seen_at, quorum, reason, "etcd-dr recover assess")
-        return cls(seen_at, quorum, combine_problems([problem, reason]), "etcd-dr recover run", assessment.data_warning)
+            return cls(observed_at, quorum, reason, "etcd-dr recover assess")
+        return cls(
+            observed_at, quorum, combine_problems([problem, reason]), "etcd-dr recover run", assessment.data_warning
+        )

@@ -1,9 +1,8 @@
-"""One option of a recovery: what it does to each node, what it loses, how long it takes, and what stands against it.
+"""Recovery candidates and the user options that select one.
 
-- The recommended option is listed first, then the others, least destructive first. One that is not possible is listed
-  too, last, with the reason: a person at 3 a.m. asks "why not simply ...?", and the answer belongs on the same page.
-- An option that only needs a person's confirmation is possible. It names the flags of `recover plan` that confirm it,
-  and why they are needed.
+A candidate is a recovery method applied to a specific cluster. Candidates that are not possible are still listed, with
+the reason, so that the user can see why a simpler method was rejected. A candidate that only needs the user's
+confirmation counts as possible, and lists the `recover plan` flags that confirm it.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any
+from typing import TypedDict
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
@@ -22,11 +21,11 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 class LogMoment(BaseModel):
-    """The state behind a snapshot at one revision, which is built from the log of changes.
+    """A restore point that is reached by replaying the change log on top of a snapshot.
 
-    The digest is over the changes in between, since segments grow together later: another machine that resumes the
-    recovery builds the same file, or says that it cannot. An earlier etcd-dr refuses a step with a moment, and does not
-    restore the snapshot alone instead.
+    The digest covers the changes themselves, because log segments may be merged later. A machine that resumes the
+    recovery therefore either builds the same database or reports an error. Releases without point-in-time recovery
+    reject a step that contains this record, so they never restore only the snapshot by mistake.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -40,7 +39,7 @@ class LogMoment(BaseModel):
 
 
 class Way(StrEnum):
-    """The kinds of options, least destructive first."""
+    """The recovery methods, ordered from least to most destructive."""
 
     NOTHING = "nothing"
     """The cluster is healthy, so there is nothing to recover."""
@@ -59,17 +58,27 @@ class Way(StrEnum):
 
 
 class NodeEffect(KeptRecord):
-    """What an option does to one node, in one sentence."""
+    """A one-sentence description of how a recovery changes a node."""
 
     node: str
     effect: str
 
 
+class PreconditionFields(TypedDict, total=False):
+    """The keyword arguments of `Candidate` that describe its unmet preconditions."""
+
+    obstacle: str
+    needs: tuple[str, ...]
+    because: tuple[str, ...]
+
+
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What an option depends on. `needs` are flags that only a person can decide on, each with its reason in `because`.
+    """The unmet preconditions of a recovery candidate.
 
-    `hands` are full sentences that say what removes the obstacle, where a person can.
+    - `obstacle` explains why the candidate is not possible. It is empty if the candidate is possible.
+    - `required_flags` are the flags that the user must pass as confirmation, and `flag_reasons` explain why.
+    - `manual_steps` are instructions, in full sentences, for removing the obstacle.
     """
 
     obstacle: str = ""
@@ -82,7 +91,7 @@ class Terms:
         return cls(needs=(flags,), because=(because,))
 
     def __add__(self, other: Terms) -> Terms:
-        """Return both; the first obstacle counts, with what removes it."""
+        """Combine two sets of preconditions, keeping only the first obstacle and its manual steps."""
         return Terms(
             self.obstacle or other.obstacle,
             tuple(dict.fromkeys((*self.needs, *other.needs))),
@@ -90,8 +99,11 @@ class Terms:
             self.hands if self.obstacle else other.hands,
         )
 
-    def fields(self) -> dict[str, Any]:
-        """Return them as fields of a candidate. Where there is an obstacle no flag helps, and none is named."""
+    def fields(self) -> PreconditionFields:
+        """Return the preconditions as keyword arguments for `Candidate`.
+
+        If there is an obstacle, the flags are omitted because they cannot override it.
+        """
         if self.obstacle:
             return {"obstacle": self.obstacle}
         return {"needs": self.needs, "because": self.because}
@@ -101,18 +113,20 @@ NO_TERMS = Terms()
 
 
 class Candidate(BaseModel):
-    """One option. `obstacle` says why it is not possible (see `problems`); empty: it is. `is_recommended` is true for at most one.
+    """A proposed recovery method with its data loss, duration and effect on each node.
 
-    `needs` are the flags that confirm it, such as `--lost cp2` or `--roll-back`, and `because` why they are needed; a
-    plan is stored without both, since they were given by then.
-
-    `expected_seconds` comes from measured rates, None where nothing was measured. `target` names what it works on: a
-    member, or a snapshot id. `moment` is what a restore goes to from that snapshot on, by the log of changes, and
-    `given_up` what came later; `named` are the flags by which a command means the same data at any time.
-    `manual_steps` says what a person must do by themselves; no plan runs past that without them.
+    - `target` is the member name or snapshot ID that the method operates on.
+    - `obstacle` explains why the method is not possible, or is empty (see `domain/recovery/problems.py`).
+    - `is_recommended` is true for at most one candidate in a list.
+    - `expected_seconds` is estimated from measured rates. It is None if there are no measurements.
+    - `moment` is the target of a point-in-time restore, and `given_up` summarizes the writes that it discards.
+    - `manual_steps` are tasks for the user. The recovery cannot proceed past them until they are done.
+    - `needs` lists the confirmation flags that are still required, such as `--lost cp2`, and `because` gives the
+      reasons. Neither is stored, because a plan is created only after confirmation.
+    - `named` contains the flags that select the same restore point when the command is run later.
     """
 
-    # The key of `manual_steps` is that of stored plans and of the JSON that people read.
+    # Serialize by alias, because stored plans and JSON output use the key `needs_hands` for `manual_steps`.
     model_config = ConfigDict(frozen=True, extra="ignore", validate_by_name=True, serialize_by_alias=True)
 
     way: Way
@@ -126,8 +140,8 @@ class Candidate(BaseModel):
     loss: Loss
     expected_seconds: float | None = None
     effects: tuple[NodeEffect, ...] = ()
-    moment: LogMoment | None = Field(default=None, exclude_if=lambda found: found is None)
-    given_up: GivenUp | None = Field(default=None, exclude_if=lambda found: found is None)
+    moment: LogMoment | None = Field(default=None, exclude_if=lambda value: value is None)
+    given_up: GivenUp | None = Field(default=None, exclude_if=lambda value: value is None)
     manual_steps: tuple[str, ...] = Field(default=(), alias="needs_hands")
     needs: tuple[str, ...] = Field(default=(), exclude=True)
     because: tuple[str, ...] = Field(default=(), exclude=True)
@@ -136,43 +150,55 @@ class Candidate(BaseModel):
 
     @property
     def is_possible(self) -> bool:
-        """Whether it can be chosen, once the flags that it needs are given."""
+        """Whether the candidate can be selected, provided that the user passes any required flags."""
         return not self.obstacle
 
     @property
     def is_ready(self) -> bool:
-        """Whether it can be chosen as it is."""
+        """Whether the candidate can be selected without additional flags."""
         return not self.obstacle and not self.needs
 
     @property
     def keeps_data(self) -> bool:
-        """Whether the cluster goes on with all that it has, and with all that its members hold."""
+        """Whether the method keeps the existing cluster and loses no revisions."""
         return self.way not in (Way.REBUILD, Way.RESTORE) and self.loss.revisions == 0
 
     @property
     def command(self) -> str:
-        """The command that makes its plan; empty where there is none."""
+        """The `recover plan` command for this candidate, or an empty string if it cannot be planned."""
         if not self.is_possible or self.way is Way.NOTHING:
             return ""
         flags = " ".join(filter(None, dict.fromkeys((self.named, *self.switches, *self.needs))))
-        is_told = self.is_recommended or self.named or "--method" in flags or "--roll-back" in flags
-        way = "" if is_told else f" --method {self.way.value}"
-        names_member = self.way in (Way.REPLACE, Way.REBUILD) and self.target and not self.is_recommended
-        member = f" --member {self.target}" if names_member and "--member" not in flags else ""
-        return f"etcd-dr recover plan{way}{member}{f' {flags}' if flags else ''}"
+        parts = ["etcd-dr recover plan"]
+
+        is_method_implied = self.is_recommended or self.named or "--method" in flags or "--roll-back" in flags
+        if not is_method_implied:
+            parts.append(f"--method {self.way.value}")
+
+        needs_member = self.way in (Way.REPLACE, Way.REBUILD) and self.target and not self.is_recommended
+        if needs_member and "--member" not in flags:
+            parts.append(f"--member {self.target}")
+
+        if flags:
+            parts.append(flags)
+        return " ".join(parts)
 
 
 @dataclass(frozen=True, slots=True)
 class PlanOptions:
-    """What a person asks for beyond what would be recommended.
+    """The user's overrides for planning a recovery.
 
-    `way` and `member` choose among what is possible; they never make something possible. `selector` names another
-    snapshot than the newest proven one. `foreign_snapshot`: it may come from another etcd cluster. `roll_back`:
-    restore although the quorum is held, or would return with less, and give up what was written since. `other_minor`:
-    the snapshot may come from another minor of etcd than the nodes have. `no_bump`: keep the snapshot's revisions.
-    `put_back`: files of the snapshot that take the place of the nodes' own; `all` for what differs. `trust_unsigned`:
-    ids of snapshots that may be used although no trusted signer vouches for them. `volumes`: the PersistentVolumes to
-    reserve, and no others.
+    - `method` and `member` select one of the possible candidates. They never remove an obstacle.
+    - `selector` selects a restore point other than the newest verified snapshot.
+    - `foreign_snapshot` allows a snapshot of a different etcd cluster.
+    - `roll_back` allows a restore even if the cluster has quorum, or would regain it with less data than it had. The
+      restore discards all later writes.
+    - `other_minor` allows a snapshot whose etcd minor version differs from the version on the nodes.
+    - `no_bump` disables the revision bump.
+    - `put_back` lists the companion files that replace the nodes' copies. The value `all` selects every file that
+      differs.
+    - `trust_unsigned` lists the IDs of snapshots that may be used without a trusted signature.
+    - `volumes` limits which PersistentVolumes are reattached.
     """
 
     way: Way | None = None
@@ -188,9 +214,14 @@ class PlanOptions:
 
     @property
     def switches(self) -> tuple[str, ...]:
-        """Those that were said, as they are typed."""
-        names = "foreign_snapshot", "other_minor", "roll_back", "no_bump"
-        return tuple(f"--{name.replace('_', '-')}" for name in names if getattr(self, name))
+        """The command-line flags of the boolean options that are enabled."""
+        flags = {
+            "--foreign-snapshot": self.foreign_snapshot,
+            "--other-minor": self.other_minor,
+            "--roll-back": self.roll_back,
+            "--no-bump": self.no_bump,
+        }
+        return tuple(flag for flag, is_enabled in flags.items() if is_enabled)
 
 
 DEFAULT_OPTIONS = PlanOptions()
@@ -198,13 +229,16 @@ DEFAULT_OPTIONS = PlanOptions()
 
 @dataclass(frozen=True, slots=True)
 class LostFiles:
-    """Files beside the database that nodes have lost: absolute paths by node.
+    """The companion files, such as certificates and keys, that are missing from the nodes.
 
-    A plan puts back certificates, keys and settings before etcd is started. Left to people are static pod manifests,
-    since the kubelet starts what it finds, also an API server that must not run yet; and everything where the
-    snapshot's companions cannot be read with the keys at hand (`can_be_opened`), since a plan must not stop half-way
-    for it. `replaced`: files that are there, and whose place companions of `snapshot_id` take, by node and path, as a
-    person asked.
+    `by_node` maps each node to the absolute paths of its missing files. A plan restores them before it starts etcd,
+    except in two cases that the user must handle:
+
+    - Static pod manifests are skipped, because the kubelet could start an API server too early.
+    - All files are skipped if the available keys cannot decrypt them (`can_be_opened` is false), so that the recovery
+      does not fail halfway.
+
+    `replaced` lists, by node and path, the existing files that the user asked to overwrite from `snapshot_id`.
     """
 
     by_node: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
@@ -213,28 +247,28 @@ class LostFiles:
     snapshot_id: str = ""
 
     def put_back_on(self, node: str) -> tuple[str, ...]:
-        """Return what a plan puts back on this node."""
+        """Return the paths of the missing files that a plan can restore on `node`."""
         if not self.can_be_opened:
             return ()
         return tuple(path for path in self.by_node.get(node, ()) if "/manifests/" not in path)
 
     def left_to_people(self, planned_nodes: frozenset[str]) -> tuple[str, ...]:
-        """Return a sentence for each node with files that the plan does not put back."""
-        sentences = []
+        """Return instructions for each node that has missing files that the plan does not restore."""
+        instructions = []
         for node, paths in sorted(self.by_node.items()):
             planned = self.put_back_on(node) if node in planned_nodes else ()
-            rest = [path for path in paths if path not in planned]
-            if rest:
-                sentences.append(
+            remaining = [path for path in paths if path not in planned]
+            if remaining:
+                instructions.append(
                     hint(
-                        f"These companion files are missing on {node}: {', '.join(rest)}.",
+                        f"These companion files are missing on {node}: {', '.join(remaining)}.",
                         "Download them from the snapshot, then copy them to the node:",
                         ShellCommand(
                             f"etcd-dr snapshot fetch {self.snapshot_id or 'latest-verified'} --companions DIRECTORY"
                         ),
                     )
                 )
-        return tuple(sentences)
+        return tuple(instructions)
 
 
 NOTHING_LOST = LostFiles()

@@ -1,22 +1,14 @@
-"""Data that differs between members: of several histories, or of members that should be equal.
+"""Group members by data history, and describe the data that is lost by choosing one history over the others.
 
-- Several histories come about when a snapshot is restored on one node only, when a node that lost its data begins a
-  cluster of its own, or when members of two clusters are mixed. Revisions of two histories are never subtracted, so
-  the loss of giving up a history has no number.
-- A member that is known to differ may hold revisions that the others never had, as when two different snapshots were
-  restored by hand. It is told by more revisions than entries of the log, since each takes an entry of its own. What
-  only it has counts as another history, although it is in the same cluster.
-- A snapshot that was restored by other means, without raising the revisions, begins a history that counts on from an
-  old revision. It has less than the log of changes for a while, and is the newer one all the same. Nobody but a
-  person knows whether what was restored was meant to stay: both are shown, and none is recommended.
-- Members that should be equal are compared by hash where revision and compact revision are equal, and by revision
-  (etcd-io/etcd#13766): whoever has revisions that no entry of the log explains differs, though all that both have is
-  equal.
-- The majority is right. With two equal halves, or when the odd one leads, a person decides: then none is odd.
-- HashKV holds up a member's reads and writes while it runs, 1-4 s for each GB (mvcc/hash.go). So it is asked always
-  without quorum, when no client is served; and with quorum where the database is small, or where something hints at
-  differences (the alarm CORRUPT, unequal revisions at one applied index, a snapshot that did not agree with the
-  members).
+A history is the sequence of writes made by one cluster. Members can have different histories if a snapshot is restored
+on only one node, a wiped node bootstraps its own cluster, or members of two clusters are mixed. Revisions of different
+histories cannot be compared, so the loss is not reported as a revision count.
+
+A member of the same cluster also counts as a separate history if it has revisions that its Raft entries cannot account
+for. This can happen if different snapshots were restored manually.
+
+A restore by another tool without a revision bump starts a history that is newer than the change log but has lower
+revisions for a while. Only the user knows which to keep, so both are offered and neither is recommended.
 """
 
 from __future__ import annotations
@@ -43,7 +35,7 @@ _KEPT = "The old data is moved aside, not deleted"
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What one cluster wrote, and who has it. `revision` and `last_written_at` are None where they are not known."""
+    """One version of the cluster's data and the members that have it. Unknown values are None."""
 
     cluster_id: int | None
     members: tuple[str, ...]
@@ -53,19 +45,19 @@ class History:
 
     @classmethod
     def of(cls, members: Sequence[MemberAssessment], cluster_id: int | None) -> History:
-        written = [m.written_at for m in members if m.written_at is not None]
+        write_times = [m.written_at for m in members if m.written_at is not None]
         is_serving = any(m.is_live and m.verdict is not MemberVerdict.ANSWERS for m in members)
         names = tuple(m.name for m in members)
-        return cls(cluster_id, names, _highest(members), max(written, default=None), is_serving)
+        return cls(cluster_id, names, _highest(members), max(write_times, default=None), is_serving)
 
     def __str__(self) -> str:
-        named = f"etcd cluster {id_text(self.cluster_id)}" if self.cluster_id is not None else "an unknown cluster"
-        at = f"revision {self.revision}" if self.revision is not None else "revision unknown"
+        cluster = f"etcd cluster {id_text(self.cluster_id)}" if self.cluster_id is not None else "an unknown cluster"
+        details = f"revision {self.revision}" if self.revision is not None else "revision unknown"
         if self.is_serving:
-            at += ", serving requests"
+            details += ", serving requests"
         elif self.last_written_at is not None:
-            at += f", last write at {self.last_written_at:%Y-%m-%dT%H:%M:%SZ}"
-        return f"{named} on {', '.join(self.members)} ({at})"
+            details += f", last write at {self.last_written_at:%Y-%m-%dT%H:%M:%SZ}"
+        return f"{cluster} on {', '.join(self.members)} ({details})"
 
 
 def _highest(members: Sequence[MemberAssessment]) -> int | None:
@@ -73,15 +65,15 @@ def _highest(members: Sequence[MemberAssessment]) -> int | None:
 
 
 def rivals(assessment: Assessment) -> tuple[MemberAssessment, ...]:
-    """Return the members that may hold what this cluster has not: of another history, or ahead of it by data of their own."""
+    """Return the members that may have writes that the cluster lacks, because their data is foreign or has diverged."""
     return (*assessment.rivals, *(m for m in assessment.members if revisions_of_its_own(assessment, m)))
 
 
 def revisions_of_its_own(assessment: Assessment, member: MemberAssessment) -> int:
-    """Return how many revisions, at least, a member whose data is wrong has and the sound ones have not; 0: none is known.
+    """Return a lower bound on the number of revisions that a damaged member has and the intact members lack.
 
-    Members are asked one after the other, so one may be ahead by what was written meanwhile: by an entry for each
-    revision. Without the quorum one whose database is sound is a survivor like others, and not judged here.
+    Members are queried one at a time, so one revision is allowed for each additional applied Raft entry. If quorum is
+    lost, a member with an intact database is an ordinary rebuild source, and the result is 0.
     """
     is_survivor = member.can_be_source and not assessment.is_held
     if member.verdict is not MemberVerdict.DAMAGED or is_survivor or member.revision is None:
@@ -95,16 +87,16 @@ def revisions_of_its_own(assessment: Assessment, member: MemberAssessment) -> in
 
 
 def histories(assessment: Assessment) -> tuple[History, ...]:
-    """Return the histories that the seen data is of, this cluster's own first; none where there is only one."""
+    """Return the members' histories with this cluster's first, or an empty tuple if no member has diverged."""
     others = _others(assessment)
-    own = _own(assessment)
-    ours = [History.of(own, assessment.cluster_id)] if own else []
-    return (*ours, *others) if others else ()
+    cluster_members = _own(assessment)
+    cluster_history = [History.of(cluster_members, assessment.cluster_id)] if cluster_members else []
+    return (*cluster_history, *others) if others else ()
 
 
 def _own(assessment: Assessment) -> list[MemberAssessment]:
-    others = rivals(assessment)
-    return [m for m in assessment.members if m.is_witness and m not in others]
+    diverged = rivals(assessment)
+    return [m for m in assessment.members if m.is_witness and m not in diverged]
 
 
 def _others(assessment: Assessment) -> list[History]:
@@ -115,31 +107,29 @@ def _others(assessment: Assessment) -> list[History]:
 
 
 def blocking_rivals(assessment: Assessment) -> tuple[MemberAssessment, ...]:
-    """Return the rivals that keep anything from being recommended.
+    """Return the diverged members that prevent any recovery method from being recommended.
 
-    One that began anew without its data is no second past: what it wrote since is shown as a loss, and the data that it
-    lost is what is wanted.
+    Members that were bootstrapped again on empty disks are excluded. The earlier data is preferred over theirs, and
+    their new writes are reported as a loss.
     """
     return tuple(member for member in rivals(assessment) if not member.began_anew)
 
 
 def history_text(assessment: Assessment) -> str:
-    """Return the histories in one sentence; empty where there is one."""
-    found = histories(assessment)
-    return (
-        f"the members have {len(found)} conflicting versions of the data: {'; '.join(map(str, found))}"
-        if len(found) > 1
-        else ""
-    )
+    """Describe the conflicting histories in one sentence, or return an empty string if there is no conflict."""
+    versions = histories(assessment)
+    if len(versions) < 2:
+        return ""
+    return f"the members have {len(versions)} conflicting versions of the data: {'; '.join(map(str, versions))}"
 
 
 def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
-    """Return what is given up when a member's data makes way for that of the cluster that serves."""
-    if own := revisions_of_its_own(assessment, member):
-        others = _highest(_own(assessment))
+    """Return the data loss from replacing a member's data with the running cluster's data."""
+    if extra_revisions := revisions_of_its_own(assessment, member):
+        cluster_revision = _highest(_own(assessment))
         return Loss(
-            text=f"at least {count(own, 'revision')} stored only on {member.name} (at revision {member.revision}; "
-            f"the other members are at revision {others}). {_KEPT}"
+            text=f"at least {count(extra_revisions, 'revision')} stored only on {member.name} "
+            f"(at revision {member.revision}; the other members are at revision {cluster_revision}). {_KEPT}"
         )
     if member not in assessment.rivals:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
@@ -154,24 +144,24 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
     )
 
 
-def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
-    """Return what is given up when this cluster's own data makes way for a rival's."""
-    own = _own(assessment)
-    unapplied = f"Any write that {rival.name} had not yet applied is lost"
-    if not own:
+def loss_of_going_back(assessment: Assessment, source: MemberAssessment) -> Loss:
+    """Return the data loss from rebuilding the cluster from the diverged member `source`."""
+    cluster_members = _own(assessment)
+    unapplied = f"Any write that {source.name} had not yet applied is lost"
+    if not cluster_members:
         return Loss(text=f"possibly the most recent writes. {unapplied}")
-    names = ", ".join(m.name for m in own)
-    revision = _highest(own)
+    names = ", ".join(m.name for m in cluster_members)
+    revision = _highest(cluster_members)
     if revision == UNWRITTEN:
         return Loss(
             text=f"possibly the most recent writes. {unapplied}. The current database on {names} contains no keys"
         )
-    at = f" (revision {revision})" if revision is not None else ""
-    return Loss(text=f"all data that exists only on {names}{at}. {unapplied}. {_KEPT}")
+    revision_note = f" (revision {revision})" if revision is not None else ""
+    return Loss(text=f"all data that exists only on {names}{revision_note}. {unapplied}. {_KEPT}")
 
 
 def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
-    """Return the loss of a new cluster from this cluster's own data, with what other histories hold."""
+    """Extend `loss` with the data of the diverged members, which the new cluster does not include."""
     others = _others(assessment)
     if not others:
         return loss
@@ -187,7 +177,12 @@ def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
 
 @dataclass(frozen=True, slots=True)
 class Divergence:
-    """`odd` maps member ids to what differs; `alike` are those known to have the majority's hash."""
+    """The result of comparing the data of the live members.
+
+    `outliers` maps the ID of each member that differs from the majority to a description of the difference. `matching`
+    contains the IDs of the members whose hash matches the majority's. `conflict` is set if the correct data cannot be
+    determined.
+    """
 
     odd: Mapping[int, str] = field(default_factory=dict)
     alike: frozenset[int] = frozenset()
@@ -195,9 +190,13 @@ class Divergence:
 
 
 def judge_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
-    """Return who differs. Without hashes and comparable revisions none is known to.
+    """Compare the live members by hash and by revision to find those whose data differs.
 
-    Hashes are asked for at a revision that all members have, so equal ones say nothing of what only some have.
+    Hashes are comparable only at the same revision and compact revision. They cover only the revisions that all members
+    have, so members are also checked for revisions that no Raft entry accounts for (etcd-io/etcd#13766).
+
+    The majority is assumed to be correct. If there is no majority or the leader differs from it, the result is a
+    conflict that the user must resolve.
     """
     by_hash = _by_hash(view, hashes)
     if by_hash.odd or by_hash.dispute:
@@ -210,63 +209,73 @@ def judge_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Diver
 
 def _by_hash(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
     groups: dict[tuple[int, int], dict[int, Hashable]] = defaultdict(dict)
-    for answer in hashes:
-        groups[answer.hash_kv.revision, answer.hash_kv.compact_revision][answer.member_id] = answer.hash_kv.hash
-    place, values = max(groups.items(), key=lambda item: (len(item[1]), item[0]), default=((0, 0), {}))
-    if len(values) < 2:
+    for response in hashes:
+        groups[response.hash_kv.revision, response.hash_kv.compact_revision][response.member_id] = response.hash_kv.hash
+    revisions, member_hashes = max(groups.items(), key=lambda item: (len(item[1]), item[0]), default=((0, 0), {}))
+    if len(member_hashes) < 2:
         return Divergence()
-    [(common, votes), *others] = Counter(values.values()).most_common()
+    [(majority_hash, votes), *others] = Counter(member_hashes.values()).most_common()
     if not others:
-        return Divergence(alike=frozenset(values))
-    what = f"hash at revision {place[0]}"
-    told = f"{what}: {', '.join(f'{view.label(member)}: {value}' for member, value in sorted(values.items()))}"
-    odd = {
-        m: f"the member's {what} is {v}, but the majority of the members report {common}"
-        for m, v in values.items()
-        if v != common
+        return Divergence(alike=frozenset(member_hashes))
+    label = f"hash at revision {revisions[0]}"
+    details = (
+        f"{label}: {', '.join(f'{view.label(member)}: {value}' for member, value in sorted(member_hashes.items()))}"
+    )
+    outliers = {
+        member_id: f"the member's {label} is {value}, but the majority of the members report {majority_hash}"
+        for member_id, value in member_hashes.items()
+        if value != majority_hash
     }
-    return _differing(view, odd, told, alike=values.keys() - odd.keys(), has_majority=votes * 2 > len(values))
+    return _differing(
+        view,
+        outliers,
+        details,
+        alike=member_hashes.keys() - outliers.keys(),
+        has_majority=votes * 2 > len(member_hashes),
+    )
 
 
 def _by_revision(view: ClusterView) -> Divergence:
-    """Compare each two members. Odd is who differs from a majority; whoever else differs is in dispute.
+    """Compare the revisions of each pair of members.
 
-    Members without a leader are told apart by hash alone: after a crash one may have applied more than it knows to be
-    committed, and shows the applied index of another with more revisions.
+    A member that differs from a majority is an outlier. Any other difference is a conflict.
+
+    Members without a leader can be compared only by hash. After a crash, a member may have applied more entries than it
+    knows to be committed, and so report a higher revision than its peers at the same applied index.
     """
-    unlike: dict[int, set[int]] = defaultdict(set)
-    for (left, one), (right, other) in combinations(view.statuses, 2):
+    mismatches: dict[int, set[int]] = defaultdict(set)
+    for (left, left_status), (right, right_status) in combinations(view.statuses, 2):
         if left.revisions_of_its_own(right) or right.revisions_of_its_own(left):
-            unlike[one.member_id].add(other.member_id)
-            unlike[other.member_id].add(one.member_id)
-    if not unlike:
+            mismatches[left_status.member_id].add(right_status.member_id)
+            mismatches[right_status.member_id].add(left_status.member_id)
+    if not mismatches:
         return Divergence()
-    told = ", ".join(
+    details = ", ".join(
         f"{view.label(s.member_id)}: revision {s.revision} at applied index {s.raft_applied_index}"
         for _, s in view.statuses
-        if s.member_id in unlike
+        if s.member_id in mismatches
     )
-    seen = {status.member_id for _, status in view.statuses}
-    odd = {member for member, others in unlike.items() if len(others) * 2 > len(seen)}
-    alike = seen - odd
-    has_majority = len(alike) * 2 > len(seen) and not any(unlike[member] & alike for member in alike)
-    text = f"the member's data differs from the data on most other members ({told})"
-    return _differing(view, dict.fromkeys(odd, text), told, alike=(), has_majority=has_majority)
+    member_ids = {status.member_id for _, status in view.statuses}
+    outliers = {member for member, others in mismatches.items() if len(others) * 2 > len(member_ids)}
+    matching = member_ids - outliers
+    has_majority = len(matching) * 2 > len(member_ids) and not any(mismatches[member] & matching for member in matching)
+    text = f"the member's data differs from the data on most other members ({details})"
+    return _differing(view, dict.fromkeys(outliers, text), details, alike=(), has_majority=has_majority)
 
 
 def _differing(
-    view: ClusterView, odd: Mapping[int, str], told: str, *, alike: Collection[int], has_majority: bool
+    view: ClusterView, outliers: Mapping[int, str], details: str, *, alike: Collection[int], has_majority: bool
 ) -> Divergence:
     if not has_majority:
-        return Divergence(dispute=f"the members have different data, and no majority agrees on one version ({told})")
-    if any(status.is_leader and status.member_id in odd for _, status in view.statuses):
-        return Divergence(dispute=f"the leader's data differs from the data on most other members ({told})")
-    return Divergence(odd, frozenset(alike))
+        return Divergence(dispute=f"the members have different data, and no majority agrees on one version ({details})")
+    if any(status.is_leader and status.member_id in outliers for _, status in view.statuses):
+        return Divergence(dispute=f"the leader's data differs from the data on most other members ({details})")
+    return Divergence(outliers, frozenset(alike))
 
 
 @dataclass(frozen=True, slots=True)
 class HashQuestion:
-    """Ask these endpoints, by member id, at this revision: the newest that all of them have."""
+    """The endpoints to send a HashKV request to, by member ID, and the newest revision that all of them have."""
 
     endpoints: dict[int, str]
     revision: int
@@ -274,20 +283,24 @@ class HashQuestion:
 
 
 def hash_question(view: ClusterView, newest: Snapshot | None) -> HashQuestion | None:
-    """Return what is worth asking; None: nothing."""
-    asked = {s.member_id: (e.endpoint, s) for e, s in view.statuses if not s.is_learner}
-    if len(asked) < 2:
+    """Return the HashKV request for comparing the members, or None if the comparison should be skipped.
+
+    HashKV blocks a member's reads and writes for 1-4 s per GB (mvcc/hash.go). If the cluster has quorum and is
+    therefore serving clients, hashes are requested only if the database is small or divergence is suspected.
+    """
+    voters = {s.member_id: (e.endpoint, s) for e, s in view.statuses if not s.is_learner}
+    if len(voters) < 2:
         return None
-    largest = max(status.db_size_bytes for _, status in asked.values())
+    largest = max(status.db_size_bytes for _, status in voters.values())
     if judge_quorum(view).verdict.is_held and largest > SMALL_BYTES and not _is_hinted(view, newest):
         return None
-    endpoints = {member_id: endpoint for member_id, (endpoint, _) in asked.items()}
-    return HashQuestion(endpoints, min(status.revision for _, status in asked.values()), largest)
+    endpoints = {member_id: endpoint for member_id, (endpoint, _) in voters.items()}
+    return HashQuestion(endpoints, min(status.revision for _, status in voters.values()), largest)
 
 
 def _is_hinted(view: ClusterView, newest: Snapshot | None) -> bool:
     by_revision = judge_divergence(view, ())
-    proof = newest.newest_proofs.get(ProofLevel.CONSISTENT) if newest is not None else None
-    disagreed = proof is not None and proof.result is ProofResult.FAILED
-    is_accused = any("CORRUPT" in kinds for kinds in alarm_kinds(view).values())
-    return is_accused or disagreed or bool(by_revision.odd or by_revision.dispute)
+    verification = newest.newest_proofs.get(ProofLevel.CONSISTENT) if newest is not None else None
+    verification_failed = verification is not None and verification.result is ProofResult.FAILED
+    has_corrupt_alarm = any("CORRUPT" in kinds for kinds in alarm_kinds(view).values())
+    return has_corrupt_alarm or verification_failed or bool(by_revision.odd or by_revision.dispute)

@@ -1,13 +1,13 @@
-"""The journal of one recovery: an entry before and after each step, so that it can be resumed or rolled back anywhere.
+"""The recovery journal, which allows a recovery to be resumed or rolled back from any machine.
 
-- Entries are numbered from 1 without a gap and never change. An entry is written before its step begins (`INTENT`)
-  and after it ended (`DONE`, `FAILED`); likewise when a step is undone.
-- What happened to a plan is a fold over its entries (`JournalProgress.of`), and nothing else is remembered anywhere.
-- Entries hold no secrets. `facts` are what a step found out and later steps or people need.
-- What comes back from a store is hostile input: recovery ids and entry numbers are only those that we make ourselves,
-  and what does not parse, has a gap or contradicts its place is `JournalDamaged`. A newer format is named as such.
-- A plan in a file has its own digest beside it. White space and the order of fields do not matter; anything else that
-  was changed by hand shows in the digest, and is refused: what a person read is what is carried out.
+- Entries are immutable and numbered consecutively from 1. One entry is written before a step starts (`INTENT`) and
+  another after it finishes (`DONE` or `FAILED`). Undoing a step is recorded in the same way.
+- The progress of a recovery is derived only from its entries (see `JournalProgress.of`).
+- Entries contain no secrets.
+- Records read from a store are untrusted. Recovery IDs and entry names must have the format that etcd-dr generates. An
+  invalid, missing or misplaced entry raises JournalDamaged. A newer format version is reported separately.
+- A plan file includes its digest, so that the plan that runs is the plan that the user reviewed. Any edit other than to
+  whitespace or field order is rejected.
 """
 
 from __future__ import annotations
@@ -32,24 +32,24 @@ MAX_PLAN_BYTES = 4 << 20
 MAX_ENTRY_BYTES = 256 << 10
 MAX_LOCK_BYTES = 64 << 10
 _VERSION = 1
-"""Of plans, entries and locks."""
+"""The format version of plans, journal entries and locks."""
 _RECOVERY_ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,79}", re.ASCII)
 _ENTRY_NAME = re.compile(r"(\d{6})\.json", re.ASCII)
 _REPORT_NAME = re.compile(r"report\.(md|json)", re.ASCII)
 Facts = dict[str, str | int | float | bool | None]
-"""What a step found out, as JSON has it."""
+"""The results of a step as JSON values, for use by later steps and reports."""
 Kept = TypeVar("Kept", bound=BaseModel)
 
 
 class EntryKind(StrEnum):
     BEGUN = "begun"
-    """A plan was confirmed; its digest is in `facts`."""
+    """The user confirmed the plan. The entry's `facts` contain the plan digest."""
     RESUMED = "resumed"
     INTENT = "intent"
     DONE = "done"
     FAILED = "failed"
     STOPPED = "stopped"
-    """The run was interrupted between steps or waits for a person; it can be resumed."""
+    """The recovery was interrupted between steps or is waiting for a manual step. It can be resumed."""
     ABORTING = "aborting"
     UNDO_INTENT = "undo-intent"
     UNDONE = "undone"
@@ -75,7 +75,7 @@ class JournalEntry(KeptRecord):
 
 
 class RecoveryState(StrEnum):
-    """How far a recovery is."""
+    """The lifecycle state of a recovery."""
 
     NEW = "new"
     UNDER_WAY = "under-way"
@@ -98,7 +98,10 @@ _STATES = {
 
 @dataclass(frozen=True, slots=True)
 class JournalProgress:
-    """What the entries add up to. `touched` are the steps that were begun, in order, and not undone since."""
+    """The progress of a recovery, derived from its journal entries.
+
+    `started_steps` lists the steps that were started and have not been undone, in the order in which they started.
+    """
 
     state: RecoveryState
     done: frozenset[str]
@@ -107,47 +110,57 @@ class JournalProgress:
     last_failure: JournalEntry | None = None
     begun_at: datetime | None = None
     waited_for: frozenset[str] = frozenset()
-    """Steps at which the run stopped for a person."""
+    """The steps at which the recovery paused for the user."""
     ended_at: datetime | None = None
-    """When it was finished or aborted."""
+    """The time at which the recovery finished or was aborted."""
 
     @classmethod
     def of(cls, entries: Iterable[JournalEntry]) -> JournalProgress:
-        """Fold the entries, which are in order of number."""
+        """Compute the progress from journal entries, which must be sorted by number."""
         state = RecoveryState.NEW
         failure = None
         done: set[str] = set()
-        waited_for: set[str] = set()
-        touched: list[str] = []
+        paused_steps: set[str] = set()
+        started_steps: list[str] = []
         facts: dict[str, Facts] = {}
-        begun_at: datetime | None = None
-        ended_at: datetime | None = None
+        started_at: datetime | None = None
+        finished_at: datetime | None = None
         for entry in entries:
             state = _STATES.get(entry.kind, state)
-            ended_at = (ended_at or entry.at) if state.is_over else None
+            finished_at = (finished_at or entry.at) if state.is_over else None
             match entry.kind:
                 case EntryKind.BEGUN:
-                    begun_at = entry.at
+                    started_at = entry.at
                 case EntryKind.INTENT:
-                    done.discard(entry.step)  # carried out again: what it made before is not there any more
-                    if entry.step not in touched:
-                        touched.append(entry.step)
+                    done.discard(entry.step)  # Running a step again invalidates its earlier result.
+                    if entry.step not in started_steps:
+                        started_steps.append(entry.step)
                 case EntryKind.DONE:
                     done.add(entry.step)
-                    failure = None if failure is not None and failure.step == entry.step else failure
+                    if failure is not None and failure.step == entry.step:
+                        failure = None
                     facts[entry.step] = dict(entry.facts)
                 case EntryKind.FAILED:
                     failure = entry
                 case EntryKind.STOPPED if entry.step:
-                    waited_for.add(entry.step)
+                    paused_steps.add(entry.step)
                 case EntryKind.UNDONE:
                     done.discard(entry.step)
-                    if entry.step in touched:
-                        touched.remove(entry.step)
+                    if entry.step in started_steps:
+                        started_steps.remove(entry.step)
                 case _:
                     pass
-        waited = frozenset(waited_for)
-        return cls(state, frozenset(done), tuple(touched), facts, failure, begun_at, waited, ended_at)
+
+        return cls(
+            state=state,
+            done=frozenset(done),
+            touched=tuple(started_steps),
+            facts=facts,
+            last_failure=failure,
+            begun_at=started_at,
+            waited_for=frozenset(paused_steps),
+            ended_at=finished_at,
+        )
 
 
 class RecoveryLock(KeptRecord):
@@ -166,7 +179,7 @@ class RecoveryLock(KeptRecord):
 
 
 def is_recovery_id(text: str) -> bool:
-    """Tell whether `text` may name a recovery: it becomes part of paths and keys."""
+    """Return whether `text` is a valid recovery ID, which is safe to use in file paths and object keys."""
     return bool(_RECOVERY_ID.fullmatch(text))
 
 
@@ -175,18 +188,23 @@ def is_report_name(text: str) -> bool:
 
 
 def entry_name(number: int) -> str:
-    """Return the name of an entry: `000001.json`, so that names sort as numbers do."""
+    """Return an entry's file name, such as `000001.json`. Zero padding makes the names sort numerically."""
     return f"{number:06d}.json"
 
 
 def entry_number(name: str) -> int | None:
-    """Return the number that a name spells, or None for what `entry_name` would not make."""
+    """Parse the number from an entry's file name, or return None if the name is invalid."""
     match = _ENTRY_NAME.fullmatch(name)
-    return int(match[1]) or None if match else None
+    if match is None:
+        return None
+    return int(match[1]) or None
 
 
 def checked_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subject: str) -> tuple[JournalEntry, ...]:
-    """Return the entries in order. Raises JournalDamaged for a gap or an entry of another recovery."""
+    """Return the entries sorted by number.
+
+    Raises JournalDamaged if an entry is missing or belongs to another recovery.
+    """
     ordered = tuple(sorted(entries, key=lambda entry: entry.number))
     for expected, entry in enumerate(ordered, start=1):
         if entry.number != expected:
@@ -198,10 +216,9 @@ def checked_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subjec
     return ordered
 
 
-def common_length(one: Sequence[JournalEntry], other: Sequence[JournalEntry]) -> int:
-    """Return how many entries both begin with."""
-    pairs = zip(one, other, strict=False)
-    return next((at for at, (left, right) in enumerate(pairs) if left != right), min(len(one), len(other)))
+def common_length(first: Sequence[JournalEntry], second: Sequence[JournalEntry]) -> int:
+    pairs = zip(first, second, strict=False)
+    return next((index for index, (left, right) in enumerate(pairs) if left != right), min(len(first), len(second)))
 
 
 def damaged(message: str, *, subject: str) -> JournalDamaged:
@@ -212,16 +229,19 @@ def damaged(message: str, *, subject: str) -> JournalDamaged:
     )
 
 
-def validated(document: Mapping[str, Any], kind: type[Kept], *, subject: str) -> Kept:
-    """Return the record in a parsed document. Raises ManifestInvalid with the first mistake."""
+def validated(document: Mapping[str, Any], model: type[Kept], *, subject: str) -> Kept:
+    """Validate `document` against a model. Raises ManifestInvalid with the first validation error."""
     try:
-        return kind.model_validate(document)
+        return model.model_validate(document)
     except ValidationError as error:
         raise invalid_record(subject, error) from error
 
 
 def parse(kind: type[Kept], body: bytes, *, subject: str) -> Kept:
-    """Return a plan, an entry or a lock as it was stored. Raises JournalDamaged, ManifestVersionUnknown."""
+    """Parse a stored plan, journal entry or lock.
+
+    Raises ManifestVersionUnknown if the format version is not supported, and JournalDamaged if the record is invalid.
+    """
     try:
         return validated(parse_versioned(body, subject=subject, known=_VERSION), kind, subject=subject)
     except ManifestVersionUnknown:
@@ -231,33 +251,33 @@ def parse(kind: type[Kept], body: bytes, *, subject: str) -> Kept:
 
 
 def plan_document(plan: Plan) -> dict[str, Any]:
-    """Return the plan as JSON values, with its digest under `digest`."""
+    """Return the plan as a JSON-compatible dictionary with an additional `digest` key."""
     return plan.model_dump(mode="json") | {"digest": str(plan.digest)}
 
 
 def parse_plan_file(body: bytes, *, subject: str) -> Plan:
-    """Return the plan in `body`, with or without its digest beside it; `subject` names the file for errors.
+    """Parse a plan file and verify its digest, if it has one. `subject` identifies the file in error messages.
 
-    Raises JournalDamaged for another version, for what does not parse, for fields that this version does not know
-    (they could mean something that would be left undone), and for a digest that is not the plan's.
+    Raises JournalDamaged if the file is invalid, has an unsupported version or does not match its digest. Unknown
+    fields are also rejected, because they could describe work that this release would skip.
     """
     if len(body) > MAX_PLAN_BYTES:
         raise _damaged(subject, "the file is too large")
     try:
         document = parse_versioned(body, subject=subject, known=_VERSION)
-        said = document.pop("digest", None)
+        recorded_digest = document.pop("digest", None)
         plan = validated(document, Plan, subject=subject)
     except ManifestInvalid as error:
-        raise _damaged(subject, (error.message)) from error
+        raise _damaged(subject, error.message) from error
     if json.dumps(document, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode() != canonical_json(plan):
         raise _damaged(
             subject, "the file contains fields or value formats that this version of etcd-dr does not support"
         )
-    if said is not None and said != str(plan.digest):
+    if recorded_digest is not None and recorded_digest != str(plan.digest):
         raise _damaged(
             subject,
             f"the plan was modified after it was created (computed digest {plan.short_digest}…, recorded digest "
-            f"{str(said)[:80]})",
+            f"{str(recorded_digest)[:80]})",
         )
     return plan
 

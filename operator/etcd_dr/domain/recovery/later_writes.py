@@ -1,10 +1,10 @@
-"""Counts the writes that the source of a recovery lacks.
+"""Count the writes that are missing from the data source of a recovery.
 
-A history is a sequence of writes in one raft log. A restore starts a new history, and so does a bootstrap on empty
+A history is a sequence of writes in one Raft log. A restore starts a new history, and so does a bootstrap on empty
 disks. The difference between two revisions is a number of writes only if both belong to the same history.
 
-The difference is the full count only while the cluster has quorum. Otherwise, a lost or stopped member may have
-acknowledged writes that appear nowhere else, and the difference is a lower bound.
+The count is exact only while the cluster has quorum. Otherwise, it is a lower bound, because a lost or stopped member
+may have acknowledged writes that appear nowhere else.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 
 _IN_FLIGHT_ENTRIES = 10
-"""A member does not read its revision and its applied index atomically."""
+"""The tolerance for comparing a member's revision with its applied index, which etcd does not read atomically."""
 
 
 @dataclass(frozen=True, slots=True)
 class LaterWrites:
-    """The writes after a restore point. `unknown_because` is set if not even a lower bound is known."""
+    """The number of writes after a restore point. `unknown_reason` is set if no lower bound can be determined."""
 
     at_least: int = 0
     is_exact: bool = False
@@ -38,7 +38,10 @@ class LaterWrites:
 
     @property
     def clause(self) -> str:
-        """The count as a further sentence, to append to a text without a final period. Empty if there is nothing to report."""
+        """A sentence about the number of lost revisions, or an empty string if there is nothing to report.
+
+        The sentence starts with ". " so that it can be appended to a message that has no final period.
+        """
         if self.unknown_because:
             return f". The number of lost revisions is unknown, because {self.unknown_because}"
         if self.is_exact:
@@ -48,7 +51,7 @@ class LaterWrites:
 
 @dataclass(frozen=True, slots=True)
 class _Position:
-    """A point in a history. A field is None if it is unknown."""
+    """A position in a cluster's write history. Unknown values are None."""
 
     cluster_id: int | None
     revision: int
@@ -63,12 +66,12 @@ class _Position:
 def writes_after_restore_point(
     assessment: Assessment, snapshots: Sequence[Snapshot], base: Snapshot, *, revision: int
 ) -> LaterWrites:
-    """Return the writes after `revision`, which is the revision of `base` or of a later point in its change log."""
+    """Count the writes after `revision`, which is the revision of `base` or of a later point in its change log."""
     members = [member for member in assessment.members if member.is_witness and member.revision is not None]
-    later = [each for each in _cluster_snapshots(assessment, snapshots) if each.order > base.order]
+    later = [snapshot for snapshot in _cluster_snapshots(assessment, snapshots) if snapshot.order > base.order]
     if base.summary.is_imported:
         return LaterWrites(unknown_because="the snapshot was imported from a file")
-    if not all(_continues(assessment, base, each) for each in later):
+    if not all(_continues(assessment, base, snapshot) for snapshot in later):
         return LaterWrites(unknown_because="the cluster was restored or bootstrapped again after this snapshot")
     if assessment.setback is not None or not all(shares_history(assessment, member, base) for member in members):
         return LaterWrites(unknown_because="the members' data has diverged from the snapshot")
@@ -86,7 +89,7 @@ def writes_after_restore_point(
 
 
 def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], survivor: MemberAssessment) -> LaterWrites:
-    """Return the writes that the store or another member has and `survivor` lacks."""
+    """Count the writes that exist in the store or on another member but are missing from `survivor`."""
     newest = _cluster_snapshots(assessment, snapshots)[-1:]
     for snapshot in newest:
         if not shares_history(assessment, survivor, snapshot) and not follows_recovery(assessment, survivor, snapshot):
@@ -101,7 +104,7 @@ def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], sur
 
 
 def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: Snapshot) -> bool:
-    """Return False if anything shows that the member's data and the snapshot are from different histories."""
+    """Return True unless there is evidence that the member's data has diverged from the snapshot."""
     if member.revision is None:
         return True
     if member.revision < revision_of(snapshot) and _was_created_after(member, snapshot):
@@ -150,7 +153,7 @@ def _fit_one_history(assessment: Assessment, *positions: _Position) -> bool:
         return False
     if lower.applied_index is None or higher.applied_index is None:
         return True
-    # Every revision takes one raft entry.
+    # Every revision requires one Raft entry.
     return revisions <= higher.applied_index - lower.applied_index + _IN_FLIGHT_ENTRIES
 
 
@@ -164,14 +167,16 @@ def _was_created_after(member: MemberAssessment, snapshot: Snapshot) -> bool:
 def _highest_revision(
     assessment: Assessment,
     snapshots: Sequence[Snapshot],
-    own_members: Sequence[MemberAssessment],
-    own_snapshots: Sequence[Snapshot],
+    related_members: Sequence[MemberAssessment],
+    related_snapshots: Sequence[Snapshot],
 ) -> int:
-    """Return the highest revision in one history."""
-    revisions = [member.revision or 0 for member in own_members] + [revision_of(each) for each in own_snapshots]
-    unrelated = {revision_of(each) for each in snapshots}
+    """Return the highest revision of the related members, the related snapshots and the change log."""
+    revisions = [member.revision or 0 for member in related_members] + [
+        revision_of(snapshot) for snapshot in related_snapshots
+    ]
+    unrelated = {revision_of(snapshot) for snapshot in snapshots}
     unrelated |= {member.revision or 0 for member in assessment.members if member.verdict is MemberVerdict.FOREIGN}
     overall = assessment.highest_revision_seen
     if overall is not None and overall not in unrelated:
-        revisions.append(overall)  # the end of the change log
+        revisions.append(overall)  # This revision is the end of the change log.
     return max(revisions, default=0)

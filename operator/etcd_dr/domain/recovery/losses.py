@@ -1,10 +1,4 @@
-"""What is lost by a way of recovery, in numbers where they are known and in a sentence always.
-
-Where a cluster goes back to a moment, the changes that came later are listed (`GivenUp`), by kind and namespace:
-- Each key counts once, by what going back does to it: it is gone again, it is as it was before, or it comes back.
-- What was made and deleted in between leaves no trace either way.
-- Events and Leases are most of what is written, and nobody misses them: they are summed up.
-"""
+"""Calculate and describe the data that each recovery method loses."""
 
 from __future__ import annotations
 
@@ -25,7 +19,7 @@ from etcd_dr.domain.recovery.later_writes import LaterWrites
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import ahead_words, count, for_count, is_ahead, moment
 
-if TYPE_CHECKING:  # numpy comes with it, and every command that shows a recovery comes here
+if TYPE_CHECKING:  # Importing this module at run time would load numpy in every recovery command.
     from etcd_dr.domain.changes.payload import Change
 
 
@@ -34,11 +28,11 @@ _MOST_NAMES = 3
 _MOST_ROWS = 50
 _OTHER_KEYS = "other keys"
 _FILE_TIMES = timedelta(seconds=1)
-"""What a file's time leaves open: stat's %Y and Talos' FileInfo.modified are whole seconds."""
+"""The resolution of file modification times. Both `stat` (%Y) and Talos (FileInfo.modified) report seconds."""
 
 
 class KeptRecord(BaseModel):
-    """What is kept of a recovery: unknown fields are those of a newer etcd-dr."""
+    """Base class for stored recovery records. Unknown fields are ignored, because a newer release may add fields."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -46,8 +40,8 @@ class KeptRecord(BaseModel):
 class Loss(KeptRecord):
     """The data that a recovery method loses.
 
-    A number is never lower than the true loss when the plan is made, and is None if that cannot be guaranteed. A lower
-    bound appears only in `text`, which follows the label "data loss:".
+    Each number is an upper bound at the time of planning, or None if no upper bound is known. Lower bounds appear only
+    in `text`, which is displayed after the label "data loss:".
     """
 
     seconds: float | None = None
@@ -57,7 +51,6 @@ class Loss(KeptRecord):
 
     @property
     def label(self) -> str:
-        """The text as it is displayed."""
         return loss_label(self.text)
 
     @property
@@ -67,16 +60,19 @@ class Loss(KeptRecord):
 
 
 NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="nothing")
-"""Programs match this text in JSON output and in stored records. Use `loss_label` to display it."""
+"""Scripts match this text in JSON output and stored records, so it must not change. Display it with `loss_label`."""
 
 
 def loss_label(text: str) -> str:
-    """Return the text of a loss as it is displayed."""
+    """Return a loss description for display, replacing the stored value "nothing" with "none"."""
     return "none" if text == NO_LOSS.text else text
 
 
 def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites, *, pace: float | None) -> Loss:
-    """Return the loss of restoring a snapshot. `pace` is in revisions per second, and is used only for an estimate."""
+    """Return the data loss from restoring a snapshot.
+
+    `write_rate` is in revisions per second, and is used only for an estimate in the description.
+    """
     if is_ahead(snapshot.taken_at, now=assessment.assessed_at):
         text = (
             "all writes after the snapshot was taken. The snapshot's age is unknown because of clock skew. Its "
@@ -101,10 +97,10 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.clause or estimate))
 
 
-def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at: datetime) -> Loss:
-    """Return the loss of restoring the state at time `at` over a cluster that is running without its earlier data."""
+def restore_loss_after_data_loss(assessment: Assessment, regression: Setback, *, at: datetime) -> Loss:
+    """Return the data loss from restoring to time `at` when the running cluster has already lost its earlier data."""
     seconds = max(0.0, (assessment.assessed_at - at).total_seconds())
-    so_far = f" (up to {count(setback.new_revisions, 'revision')} so far)" if setback.new_revisions else ""
+    so_far = f" (up to {count(regression.new_revisions, 'revision')} so far)" if regression.new_revisions else ""
     return Loss(
         seconds=seconds,
         text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). The restore discards all "
@@ -113,17 +109,17 @@ def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at
     )
 
 
-def with_missing_data(loss: Loss, setback: Setback) -> Loss:
-    """Return the loss of a method that does not bring back the data that the cluster has already lost."""
-    return Loss(text=setback.lost if loss.revisions == 0 else f"{setback.lost}. Additional loss: {loss.text}")
+def with_missing_data(loss: Loss, regression: Setback) -> Loss:
+    """Extend `loss` with the data that the cluster has already lost and that the method does not recover."""
+    return Loss(text=regression.lost if loss.revisions == 0 else f"{regression.lost}. Additional loss: {loss.text}")
 
 
 def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: LaterWrites) -> Loss:
-    """Return what is lost when the survivor's applied data counts.
+    """Return the data loss from rebuilding the cluster from the survivor's database.
 
-    That nothing is lost is never certain: a write is confirmed as soon as the leader has applied it, and reaches the
-    others' databases with its next message. Of a member that is stopped etcd may not have brought the last writes
-    from its log into its database, which it does every 100 ms (server/storage/backend, defaultBatchInterval).
+    Recent writes may be missing even if no loss is detected. The leader acknowledges a write as soon as it has applied
+    it, before the followers do. A stopped member may also have writes only in its WAL, because etcd commits to the
+    database every 100 ms (defaultBatchInterval in server/storage/backend).
     """
     if survivor.revision is None:
         return Loss(
@@ -132,9 +128,9 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     if later.unknown_because:
         return Loss(text=f"all writes that are missing from {survivor.name}{later.clause}")
     if later.at_least:
-        written = survivor.written_at
-        last = assessment.last_alive_at
-        seconds = max(0.0, (last - written).total_seconds()) if written and last else None
+        written_at = survivor.written_at
+        last_alive_at = assessment.last_alive_at
+        seconds = max(0.0, (last_alive_at - written_at).total_seconds()) if written_at and last_alive_at else None
         return Loss(
             seconds=seconds,
             text=f"at least {count(later.at_least, 'revision')} that the cluster committed but {survivor.name} never "
@@ -151,55 +147,62 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
 
 
 def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime, pause: timedelta | None) -> Loss:
-    """Return what is lost where the end of the log is restored: what came between that and the disaster. `pause` as in `LogReading`."""
-    there = f"All writes up to {moment(at)} are restored"
-    ended = writes_ended_at(assessment)
-    if ended is not None and ended <= at and not later.at_least and not later.unknown_because:
-        return Loss(seconds=0.0, revisions=0, text=f"none. {there}, and there were no later writes")
-    if ended is not None:
-        seconds = max(0.0, (ended - at).total_seconds())
+    """Return the data loss from restoring to the end of the change log, which is at time `at`.
+
+    `segment_interval` is the longest interval between recent log segments. It limits the loss if recording continued
+    until the failure.
+    """
+    restored_note = f"All writes up to {moment(at)} are restored"
+    last_write = writes_ended_at(assessment)
+    if last_write is not None and last_write <= at and not later.at_least and not later.unknown_because:
+        return Loss(seconds=0.0, revisions=0, text=f"none. {restored_note}, and there were no later writes")
+    if last_write is not None:
+        seconds = max(0.0, (last_write - at).total_seconds())
         return Loss(
             seconds=seconds,
             revisions=later.revisions,
-            text=f"the last {duration_text(seconds)} of writes before the failure. {there}{later.clause}",
+            text=f"the last {duration_text(seconds)} of writes before the failure. {restored_note}{later.clause}",
         )
-    usual = (
-        (
+
+    limit_note = ""
+    if pause:
+        limit_note = (
             ". If change log recording was running until the failure, the loss is at most "
             f"{duration_text(pause.total_seconds())} of writes"
         )
-        if pause
-        else ""
-    )
     return Loss(
         revisions=later.revisions,
-        text=f"any writes between {moment(at)} and the failure. All earlier writes are restored{usual}{later.clause}",
+        text=f"any writes between {moment(at)} and the failure. "
+        f"All earlier writes are restored{limit_note}{later.clause}",
     )
 
 
 def loss_of_going_to(assessment: Assessment, later: LaterWrites, *, at: datetime, revision: int) -> Loss:
-    """Return what is lost where a person names the moment."""
-    ended = writes_ended_at(assessment) or assessment.assessed_at
-    seconds = max(0.0, (ended - at).total_seconds())
+    """Return the data loss from restoring to a point in time that the user specified."""
+    last_write = writes_ended_at(assessment) or assessment.assessed_at
+    seconds = max(0.0, (last_write - at).total_seconds())
     text = f"{duration_text(seconds)} of writes (all writes after {moment(at)}, revision {revision})"
     return Loss(seconds=seconds, revisions=later.revisions, text=text + later.clause)
 
 
 def writes_ended_at(assessment: Assessment) -> datetime | None:
-    """Return when the last write can have been confirmed; None: not known.
+    """Return the latest time at which the cluster could have acknowledged a write, or None if it is unknown.
 
-    A write needs a majority. Where so many voters' data was seen that no majority exists without one of them, nothing
-    was confirmed after the last of them wrote, at the latest at the end of the second of its file.
+    A write requires a majority. If every possible majority includes an inspected member, no write was acknowledged
+    after the newest modification time of those members' data, allowing for its one-second resolution.
     """
     voters = assessment.voters
-    written = [m.written_at for m in voters if m.is_witness and m.written_at is not None]
-    if not voters or len(written) < len(voters) - quorum_size(len(voters)) + 1:
+    write_times = [m.written_at for m in voters if m.is_witness and m.written_at is not None]
+    if not voters or len(write_times) < len(voters) - quorum_size(len(voters)) + 1:
         return None
-    return min(max(written) + _FILE_TIMES, assessment.assessed_at)
+    return min(max(write_times) + _FILE_TIMES, assessment.assessed_at)
 
 
 class GivenUpKind(KeptRecord):
-    """One kind in one namespace. The names are the newest of each."""
+    """The discarded changes for one resource type in one namespace.
+
+    Each `*_names` field lists only the most recently changed objects.
+    """
 
     kind: str = Field(description="the resource type as used by `kubectl get`, such as `deployments.apps`")
     namespace: str = Field(description="empty for cluster-scoped objects")
@@ -216,7 +219,10 @@ class GivenUpKind(KeptRecord):
 
 
 class GivenUp(KeptRecord):
-    """What came behind the moment, as far as it is known. `kinds` has those with most objects first."""
+    """A summary of the known writes that a point-in-time restore discards.
+
+    `kinds` is sorted by the number of affected objects, in descending order.
+    """
 
     since: AwareDatetime
     until: AwareDatetime = Field(description="writes after this time are not listed")
@@ -228,10 +234,10 @@ class GivenUp(KeptRecord):
 
     @property
     def lines(self) -> Iterator[str]:
-        """Yield it for people, a line for each kind."""
+        """The summary as lines of text, with one line per resource type and namespace."""
         for row in self.kinds:
-            place = f" in {row.namespace}" if row.namespace else ""
-            yield f"{row.kind}{place}: {', '.join(_effects(row))}"
+            scope = f" in {row.namespace}" if row.namespace else ""
+            yield f"{row.kind}{scope}: {', '.join(_effects(row))}"
         if self.more_kinds:
             yield f"and {count(self.more_kinds, 'more resource type')} (-o json lists up to {_MOST_ROWS})"
         if self.summed_up:
@@ -242,14 +248,14 @@ class GivenUp(KeptRecord):
 
 
 def _effects(row: GivenUpKind) -> Iterator[str]:
-    for number, words, names in (
+    for object_count, outcome, names in (
         (row.comes_back, "will be recreated", row.comes_back_names),
         (row.gone_again, "will be deleted", row.gone_again_names),
         (row.as_before, "will be reverted", row.as_before_names),
     ):
-        if number:
-            more = ", ..." if number > len(names) else ""
-            yield f"{number} {words} ({', '.join(names)}{more})"
+        if object_count:
+            more = ", ..." if object_count > len(names) else ""
+            yield f"{object_count} {outcome} ({', '.join(names)}{more})"
 
 
 class _Fate(Enum):
@@ -260,7 +266,7 @@ class _Fate(Enum):
 
 @dataclass(slots=True)
 class _Key:
-    """`was_there`: at the moment that is gone back to."""
+    """Whether a key existed at the restore point and whether it exists after its last change, at `revision`."""
 
     was_there: bool
     is_there: bool = False
@@ -274,42 +280,52 @@ class _Key:
 
 
 class LaterChanges:
-    """Takes the changes behind a revision, in order; those up to it, and those that came twice, are passed over."""
+    """Collects the changes after a restore point to summarize what a restore would discard.
+
+    Changes must be added in revision order. Duplicates and changes up to the restore point are ignored.
+
+    Each key is counted once, according to whether the restore deletes, reverts or recreates it. Keys that were both
+    created and deleted after the restore point are omitted. Changes to Events and Leases are only totaled, because they
+    are numerous and rarely matter.
+    """
 
     def __init__(self, revision: int) -> None:
-        self.revision = self._first = revision
+        self.revision = revision
+        self._first = revision
         self._keys: dict[bytes, _Key] = {}
         self._summed_up = 0
 
     def take(self, changes: Iterable[Change]) -> None:
-        """Take the changes of one segment, in whole revisions."""
-        known = self.revision
+        """Add the changes of one log segment. A revision must not be split across calls."""
+        previous_revision = self.revision
         for change in changes:
-            if change.revision > known:
+            if change.revision > previous_revision:
                 self._take(change)
                 self.revision = change.revision
 
     def _take(self, change: Change) -> None:
-        key, created = _key_of(change)
+        key, create_revision = _key_of(change)
         if b"/events/" in key or b"/leases/" in key or b"/masterleases/" in key:
-            place = ANY_PREFIX.place_of(key)
-            if place is None or place.own_resource in _SUMMED_UP:
+            location = ANY_PREFIX.place_of(key)
+            if location is None or location.own_resource in _SUMMED_UP:
                 self._summed_up += 1
                 return
-        found = self._keys.get(key)
-        if found is None:
-            found = self._keys[key] = _Key(was_there=change.is_deletion or created <= self._first)
-        found.is_there = not change.is_deletion
-        found.revision = change.revision
+        state = self._keys.get(key)
+        if state is None:
+            state = self._keys[key] = _Key(was_there=change.is_deletion or create_revision <= self._first)
+        state.is_there = not change.is_deletion
+        state.revision = change.revision
 
     def given_up(self, *, since: datetime, until: datetime, notes: Iterable[str] = ()) -> GivenUp:
-        """Return what all of it comes to."""
         rows: dict[tuple[str, str], dict[_Fate, list[str]]] = {}
-        for key, seen in sorted(self._keys.items(), key=lambda row: -row[1].revision):
-            if (fate := seen.fate) is not None:
+        for key, state in sorted(self._keys.items(), key=lambda row: -row[1].revision):
+            if (effect := state.fate) is not None:
                 kind, namespace, name = _named(key)
-                rows.setdefault((kind, namespace), {}).setdefault(fate, []).append(name)
-        kinds = sorted((_row(*place, fates) for place, fates in rows.items()), key=lambda row: (-row.total, row.kind))
+                rows.setdefault((kind, namespace), {}).setdefault(effect, []).append(name)
+        kinds = sorted(
+            (_row(*group, names_by_effect) for group, names_by_effect in rows.items()),
+            key=lambda row: (-row.total, row.kind),
+        )
         return GivenUp(
             since=since,
             until=max(since, until),
@@ -322,24 +338,38 @@ class LaterChanges:
 
 
 def _key_of(change: Change) -> tuple[bytes, int]:
-    """Return the key of a change, and the revision at which it was made; 0 for a deletion (mvccpb.KeyValue, fields 1 and 2)."""
+    """Return a change's key and create revision (fields 1 and 2 of mvccpb.KeyValue).
+
+    The revision is 0 for a deletion.
+    """
     size, start = varint(change.record, 1)
     end = start + size
-    is_told = not change.is_deletion and change.record[end : end + 1] == b"\x10"
-    return change.record[start:end], varint(change.record, end + 1)[0] if is_told else 0
+    has_create_revision = not change.is_deletion and change.record[end : end + 1] == b"\x10"
+    create_revision = varint(change.record, end + 1)[0] if has_create_revision else 0
+    return change.record[start:end], create_revision
 
 
 def _named(key: bytes) -> tuple[str, str, str]:
-    """Return kind, namespace and name."""
-    place = ANY_PREFIX.place_of(key)
-    if place is None:
+    """Split an etcd key into its resource type, namespace and name."""
+    location = ANY_PREFIX.place_of(key)
+    if location is None:
         return _OTHER_KEYS, "", key.decode(errors="replace")
-    kind = f"{place.resource}.{place.group}" if place.group else place.resource
-    namespace, name = place.rest if len(place.rest) == 2 else ("", "/".join(place.rest))
+    kind = f"{location.resource}.{location.group}" if location.group else location.resource
+    namespace, name = location.rest if len(location.rest) == 2 else ("", "/".join(location.rest))
     return kind, namespace, name
 
 
-def _row(kind: str, namespace: str, fates: dict[_Fate, list[str]]) -> GivenUpKind:
-    counted = {fate.value: len(names) for fate, names in fates.items()}
-    named = {f"{fate.value}_names": tuple(names[:_MOST_NAMES]) for fate, names in fates.items()}
-    return GivenUpKind.model_validate({"kind": kind, "namespace": namespace, **counted, **named})
+def _row(kind: str, namespace: str, names_by_effect: dict[_Fate, list[str]]) -> GivenUpKind:
+    deleted = names_by_effect.get(_Fate.GONE_AGAIN, [])
+    reverted = names_by_effect.get(_Fate.AS_BEFORE, [])
+    recreated = names_by_effect.get(_Fate.COMES_BACK, [])
+    return GivenUpKind(
+        kind=kind,
+        namespace=namespace,
+        gone_again=len(deleted),
+        gone_again_names=tuple(deleted[:_MOST_NAMES]),
+        as_before=len(reverted),
+        as_before_names=tuple(reverted[:_MOST_NAMES]),
+        comes_back=len(recreated),
+        comes_back_names=tuple(recreated[:_MOST_NAMES]),
+    )

@@ -1,17 +1,15 @@
-"""The verdict on one member: what it answers, then what its node shows, then what a person stated.
+"""Determine the verdict for a single member.
 
-1. It answers as this cluster's member: healthy, a survivor, or a learner; damaged where its data is known to be
-   wrong.
-2. It answers as another cluster's member: foreign.
-3. It does not answer and its node was seen: wiped, foreign, damaged, or down with its data.
-4. Its node was not seen: a person's statement, else unknown.
+The first matching case applies:
 
-- A statement that contradicts what is seen changes nothing and is shown as a contradiction.
-- A data directory tells only what it holds. Whether that is all there was, or more than there may be, follows from
-  the rest of the cluster (`ClusterEvidence`): the revisions that were ever seen of it, and the quorum that serves.
-- Of what keeps a member down, what its log says comes before what its node shows, since it is the reason that etcd
-  itself gives. A last start that ended before it served counts even where the reason is unknown here: the next one
-  would end alike.
+1. A member that responds as part of this cluster is healthy, without quorum or a learner, unless its data is known to
+   be wrong.
+2. A member that responds as part of another cluster is foreign.
+3. If the member does not respond but its node was inspected, it is wiped, foreign, damaged or down.
+4. Otherwise, the user's declaration applies. Without a declaration, the state is unknown.
+
+A declaration that contradicts an observation is reported and ignored. A data directory alone does not show whether its
+data is incomplete or has diverged, so it is compared with the rest of the cluster (`ClusterEvidence`).
 """
 
 from __future__ import annotations
@@ -19,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import Any
 
 from etcd_dr.domain.cluster import MemberStatus, id_text, quorum_size
 from etcd_dr.domain.health.faults import Noted, has_only_its_log, is_full, noted, sought_in_vain
@@ -50,17 +47,19 @@ from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import AccessDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
-_READY_SHARE = 0.9  # a learner may be promoted from here on (server/etcdserver/server.go, readyPercentThreshold)
-_FIRST_START = timedelta(minutes=10)  # within which all pods of a new set are taken to have started
+# The progress at which a learner can be promoted (readyPercentThreshold in server/etcdserver/server.go).
+_READY_SHARE = 0.9
+# All pods of a new StatefulSet are assumed to start within this period.
+_FIRST_START = timedelta(minutes=10)
 _LATELY = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterEvidence:
-    """The cluster as a whole, which every member is judged against.
+    """The cluster-wide facts that are needed to evaluate each member.
 
-    `cluster_id` is that of the cluster in question, `known_ids` all that it has had. `alarms` are by member id.
-    `recorded_revision` is the highest that data directories and snapshots show of it.
+    `known_ids` are all IDs that the cluster has had, and `alarms` is keyed by member ID. `recorded_revision` is the
+    cluster's highest revision in any data directory or snapshot.
     """
 
     gathered: Gathered
@@ -73,11 +72,14 @@ class ClusterEvidence:
     recorded_revision: int = 0
 
     def has_lost_all(self, row: MemberAssessment, data: DataState) -> bool:
-        """Whether there is nothing, or only what etcd has made since on an empty disk.
+        """Return whether the data directory is empty or contains only the files that etcd creates on an empty disk.
 
-        A wiped member that is started with its usual flags begins its old cluster again, and waits for the others.
-        Files of another cluster are told as such, and what a process holds open may be data. So may a log be of which
-        the database has nothing yet, not even the first member list. A learner begins without data.
+        A wiped member that starts with its usual flags initializes the cluster again and waits for its peers. The
+        following cases do not count as wiped:
+
+        - The files belong to another cluster, or a process has deleted files open that may contain data.
+        - The database has no member list yet, so the data may be in the WAL.
+        - The member is a learner, which normally starts without keys.
         """
         if data.is_empty or data.is_held_open or data.cluster_id not in (None, self.cluster_id):
             return data.is_empty
@@ -86,11 +88,13 @@ class ClusterEvidence:
         return data.peek.revision <= UNWRITTEN < self.recorded_revision and any(data.peek.peer_urls.values())
 
     def ahead_of_the_quorum(self, state: NodeReport, data: DataState) -> str:
-        """Return why data under our id is of another history; empty: it is not known to be.
+        """Return evidence that the member's data is ahead of the running cluster, or an empty string.
 
-        Nothing is ahead of a quorum that has been the same all along. One that is behind began anew without its data,
-        as the first node of kubeadm does, whose --initial-cluster names only itself. A member that runs may be ahead
-        by what was written since the quorum was asked, unless that was asked last.
+        A member can be ahead of the quorum only if the cluster lost data. For example, the first kubeadm node
+        bootstraps an empty cluster after a wipe, because its `--initial-cluster` lists only itself.
+
+        A running member is compared only if the cluster was queried after the node was inspected. Otherwise, recent
+        writes could explain the difference.
         """
         live = [status for _, status in self.view.statuses if status.revision]
         is_stopped = state.is_running is False
@@ -98,9 +102,11 @@ class ClusterEvidence:
             return ""
         revision = max(s.revision for s in live)
         term = max(s.raft_term for s in live)
-        # What the others have logged and not yet applied may be a revision for each entry.
-        logged = max(s.revision + (0 if is_stopped else max(0, s.raft_index - s.raft_applied_index)) for s in live)
-        if data.peek.revision <= logged and (data.peek.term or 0) <= term:
+        # Each Raft entry that the live members have not yet applied can add one revision.
+        max_plausible_revision = max(
+            s.revision + (0 if is_stopped else max(0, s.raft_index - s.raft_applied_index)) for s in live
+        )
+        if data.peek.revision <= max_plausible_revision and (data.peek.term or 0) <= term:
             return ""
         return (
             f"{state.name}: {data.directory} is at revision {data.peek.revision} and may contain data that the "
@@ -109,33 +115,39 @@ class ClusterEvidence:
         )
 
     def older_than_the_quorum(self, data: DataState) -> str:
-        """Return why data may be of a history before that of the cluster that serves, whichever has more revisions.
+        """Return evidence that the running cluster was bootstrapped after `data` was created, or an empty string.
 
-        A member that was replaced has a new id. One that has the id which follows from its flags, and data that was
-        begun when the cluster had been running for long, was started on an empty disk: as a StatefulSet does unasked.
+        The check does not depend on revisions. A properly replaced member gets a new ID. If a member still has its
+        bootstrap ID but a much newer data directory, it was restarted on an empty disk, which a StatefulSet does
+        automatically.
         """
-        gathered = self.gathered
-        begun_at = data.begun_at
-        if not self.is_held or begun_at is None or not platform_named(gathered.platform).makes_members_anew:
+        inputs = self.gathered
+        created_at = data.begun_at
+        if not self.is_held or created_at is None or not platform_named(inputs.platform).makes_members_anew:
             return ""
-        saved = (s.taken_at for s in own_snapshots(gathered.snapshots, [data.cluster_id or 0]) if s.taken_at > begun_at)
-        ran_at = min([begun_at + _FIRST_START, *saved])
-        young = []
-        for look in gathered.looks:
-            launch = look.launch
-            theirs = look.data
-            if launch is not None and theirs is not None and theirs.begun_at is not None and theirs.begun_at > ran_at:
-                token = launch.settings.get("initial-cluster-token", "etcd-cluster")
-                young += [look.node] if theirs.member_id == member_id(launch.peer_urls, token) else []
-        if len(young) < quorum_size(len(gathered.looks)):
+        snapshot_times = (
+            s.taken_at for s in own_snapshots(inputs.snapshots, [data.cluster_id or 0]) if s.taken_at > created_at
+        )
+        running_since = min([created_at + _FIRST_START, *snapshot_times])
+        recreated_nodes = []
+        for inspection in inputs.looks:
+            launch = inspection.launch
+            other = inspection.data
+            if launch is None or other is None or other.begun_at is None or other.begun_at <= running_since:
+                continue
+            token = launch.settings.get("initial-cluster-token", "etcd-cluster")
+            if other.member_id == member_id(launch.peer_urls, token):
+                recreated_nodes.append(inspection.node)
+        if len(recreated_nodes) < quorum_size(len(inputs.looks)):
             return ""
         return (
-            f"This member may have the only copy of the cluster's original data. Other members ({', '.join(young)}) "
-            "restarted on empty PVCs. They may have bootstrapped an empty cluster with the same member IDs"
+            "This member may have the only copy of the cluster's original data. "
+            f"Other members ({', '.join(recreated_nodes)}) restarted on empty PVCs. "
+            "They may have bootstrapped an empty cluster with the same member IDs"
         )
 
     def is_accused(self, member_id: int | None) -> bool:
-        """Whether the alarm CORRUPT names it, and no hash shows that the alarm is false."""
+        """Return whether the member has a CORRUPT alarm that a hash comparison has not disproved."""
         if member_id is None or member_id in self.divergence.alike:
             return False
         return "CORRUPT" in self.alarms.get(member_id, ())
@@ -154,15 +166,15 @@ class ClusterEvidence:
         return was_bumped_above or self.cluster_id in stored_ids[stored_ids.index(cluster_id) + 1 :]
 
     def _current_logs(self) -> list[Written]:
-        """Return the revisions written under the current ID, from the members or, if none has data, from snapshots."""
-        logs = [written_by(status.revision, entries=status.raft_applied_index) for _, status in self.view.statuses]
-        directories = [look.data for look in self.gathered.looks if look.data is not None]
+        """Return the revision ranges written under the current cluster ID, using snapshots if no member has data."""
+        ranges = [written_by(status.revision, entries=status.raft_applied_index) for _, status in self.view.statuses]
+        directories = [inspection.data for inspection in self.gathered.looks if inspection.data is not None]
         peeks = [data.peek for data in directories if data.cluster_id == self.cluster_id and data.peek is not None]
-        logs += [written_by(peek.revision, entries=peek.consistent_index) for peek in peeks]
-        return logs or list(written_in(own_snapshots(self.gathered.snapshots, [self.cluster_id or 0])))
+        ranges += [written_by(peek.revision, entries=peek.consistent_index) for peek in peeks]
+        return ranges or list(written_in(own_snapshots(self.gathered.snapshots, [self.cluster_id or 0])))
 
     def of_another(self, cluster_id: int, revision: int | None, subject: str) -> str:
-        """Return the sentence that says whose cluster something is of, which is not this one."""
+        """Describe a cluster ID mismatch in a sentence that starts with `subject`."""
         note = ""
         if self.predates_recovery(cluster_id, revision):
             note = " (this cluster's ID before an earlier recovery)"
@@ -175,21 +187,21 @@ class ClusterEvidence:
 
 
 def judge_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAssessment:
-    """Return the assessment of one row of the table."""
-    case = _Case(row, cluster)
+    """Return a copy of a member table row with its verdict and evidence filled in."""
+    evaluator = _Case(row, cluster)
     if row.seen is not None and row.seen.latest_status is not None:
-        case.judge_live(row.seen, row.seen.latest_status)
+        evaluator.judge_live(row.seen, row.seen.latest_status)
     elif row.foreign is not None and row.foreign.latest_status is not None:
-        case.judge_foreign(row.foreign.latest_status)
+        evaluator.judge_foreign(row.foreign.latest_status)
     elif row.node_state.value is not None:
-        case.judge_seen(row.node_state.value)
+        evaluator.judge_seen(row.node_state.value)
     else:
-        case.judge_unseen()
-    return case.assessment()
+        evaluator.judge_unseen()
+    return evaluator.assessment()
 
 
 class _Case:
-    """One member under judgement; collects evidence and ends in an assessment. `_found` are fields of it."""
+    """Collects the evidence about one member and builds its assessment."""
 
     def __init__(self, row: MemberAssessment, cluster: ClusterEvidence) -> None:
         self._row = row
@@ -198,9 +210,9 @@ class _Case:
         self._evidence: list[str] = []
         self._cause = Cause.NONE
         self._can_be_source = False
-        self._found: dict[str, Any] = {}
-        statements = cluster.gathered.statements
-        self._statement = statements.get(row.name) or statements.get(row.node)
+        self._result = replace(row, is_live=row.seen is not None)
+        declarations = cluster.gathered.statements
+        self._statement = declarations.get(row.name) or declarations.get(row.node)
         self._refuses_us = any(e.status.failure is not None and e.status.failure.is_refusal for e in row.tried)
 
     def assessment(self) -> MemberAssessment:
@@ -208,16 +220,11 @@ class _Case:
         state = self._row.node_state.value
         status = self._row.seen.latest_status if self._row.seen else None
         if state is not None and state.etcd is not None and state.etcd.forces_new_cluster:
-            # Its next start would end the others, whatever else is wrong with it.
+            # This cause overrides any other, because the member's next start would remove all other members.
             self._note(noted(Cause.FORCES_NEW_CLUSTER, place=state.etcd.forces_new_cluster))
         member_id = status.member_id if status and not row.member else row.id
-        found = {
-            "is_live": row.seen is not None,
-            "version": (status.version if status else None) or (state.etcd_version if state else None),
-            "alarms": self._cluster.alarms.get(member_id, ()) if member_id is not None else (),
-        }
         return replace(
-            row,
+            self._result,
             id=member_id,
             verdict=self._verdict,
             evidence=tuple(self._evidence),
@@ -226,10 +233,10 @@ class _Case:
             can_be_source=self._can_be_source,
             is_leader=bool(status and status.is_leader),
             refuses_us=row.seen is None and any(map(refuses_us, row.tried)),
-            **(found | self._found),
+            version=(status.version if status else None) or (state.etcd_version if state else None),
+            alarms=self._cluster.alarms.get(member_id, ()) if member_id is not None else (),
         )
 
-    # 1.
     def judge_live(self, seen: EndpointObservation, status: MemberStatus) -> None:
         self._read_status(status)
         revision = f"revision {status.revision}, " if status.revision else ""
@@ -241,9 +248,9 @@ class _Case:
         if status.is_learner:
             self._verdict = MemberVerdict.LEARNER
             self._evidence.append("the member is a learner and does not vote")
-            leading = max((s.raft_index for _, s in self._cluster.view.statuses if not s.is_learner), default=0)
-            if leading and status.raft_applied_index < _READY_SHARE * leading:
-                self._note(noted(Cause.LEARNER_BEHIND, share=status.raft_applied_index / leading))
+            highest_index = max((s.raft_index for _, s in self._cluster.view.statuses if not s.is_learner), default=0)
+            if highest_index and status.raft_applied_index < _READY_SHARE * highest_index:
+                self._note(noted(Cause.LEARNER_BEHIND, share=status.raft_applied_index / highest_index))
         else:
             self._verdict = MemberVerdict.HEALTHY if self._takes_part(seen, status) else MemberVerdict.ANSWERS
             self._evidence.append(
@@ -258,21 +265,24 @@ class _Case:
             self._note(self._changed_address())
         self._note_certificates(seen)
 
-    def _takes_part(self, seen: EndpointObservation, status: MemberStatus) -> bool:
-        read = seen.quorum_read
+    def _takes_part(self, observation: EndpointObservation, status: MemberStatus) -> bool:
+        read = observation.quorum_read
         has_failed = read.failure is not None and read.failure_code not in (AccessDenied.code, "etcd")
         return self._cluster.is_held and bool(status.leader_id) and not has_failed
 
     def _doubt(self, status: MemberStatus) -> None:
-        """A CORRUPT alarm and a hash of its own: believed, unless its hash is known to be the majority's."""
+        """Check a live member for diverged data and alarms.
+
+        A CORRUPT alarm is trusted unless the member's hash matches the majority's.
+        """
         kinds = self._cluster.alarms.get(status.member_id, ())
         divergence = self._cluster.divergence
         differs = status.member_id in divergence.odd or divergence.dispute
         data = self._row.data
-        if differs and data is not None and (older := self._cluster.older_than_the_quorum(data)):
-            # It takes the entries of a cluster that began anew once that has as many as it had, and serves with both.
-            self._found["is_outlived"] = True
-            self._foreign(f"the member's data differs from the rest of the cluster. {older}")
+        if differs and data is not None and (rebootstrap_evidence := self._cluster.older_than_the_quorum(data)):
+            # After the new cluster's Raft log catches up, this member applies its entries on top of the old data.
+            self._result = replace(self._result, is_outlived=True)
+            self._foreign(f"the member's data differs from the rest of the cluster. {rebootstrap_evidence}")
         elif status.member_id in divergence.odd:
             self._damaged(divergence.odd[status.member_id])
         elif "CORRUPT" in kinds and status.member_id in divergence.alike:
@@ -286,21 +296,21 @@ class _Case:
             self._note(noted(Cause.NO_SPACE))
 
     def _read_status(self, status: MemberStatus) -> None:
-        self._found |= {
-            "history": status.cluster_id,
-            "revision": status.revision or None,  # etcd's first one is 1; Talos has no call for it
-            "raft_term": status.raft_term,
-            "applied_index": status.raft_applied_index,
-            "database_bytes": status.db_size_bytes,
-        }
+        self._result = replace(
+            self._result,
+            history=status.cluster_id,
+            revision=status.revision or None,  # Revisions start at 1. Talos does not report the revision.
+            raft_term=status.raft_term,
+            applied_index=status.raft_applied_index,
+            database_bytes=status.db_size_bytes,
+        )
 
-    # 2.
     def judge_foreign(self, status: MemberStatus) -> None:
         self._contradict(Statement.INTACT, f"it responds as a member of etcd cluster {id_text(status.cluster_id)}")
         self._read_status(status)
-        began_anew = status.cluster_id == self._cluster.cluster_id
-        self._found |= {"is_live": True, "began_anew": began_anew}
-        if began_anew:
+        is_rebootstrapped = status.cluster_id == self._cluster.cluster_id
+        self._result = replace(self._result, is_live=True, began_anew=is_rebootstrapped)
+        if is_rebootstrapped:
             self._foreign(
                 f"the member is running as a separate cluster at revision {status.revision}. The cluster ID is the "
                 "same, but its member list contains none of the other members. The member was either bootstrapped "
@@ -310,11 +320,10 @@ class _Case:
             self._of_another_cluster(status.cluster_id, "the member belongs to")
 
     def _of_another_cluster(self, cluster_id: int, subject: str) -> None:
-        revision = self._found.get("revision")
-        self._found["predates_recovery"] = self._cluster.predates_recovery(cluster_id, revision)
+        revision = self._result.revision
+        self._result = replace(self._result, predates_recovery=self._cluster.predates_recovery(cluster_id, revision))
         self._foreign(self._cluster.of_another(cluster_id, revision, subject))
 
-    # 3.
     def judge_seen(self, state: NodeReport) -> None:
         self._note_silence()
         data = state.data
@@ -325,7 +334,7 @@ class _Case:
             self._evidence.append(f"node {state.name} is reachable, but its data directory cannot be inspected{reason}")
             self._judge_by_statement()
         elif data.lives_in_process:
-            # Its files were deleted, and it is silent: what its process holds may be the last copy.
+            # The files were deleted, so the unresponsive process may have the last copy of the data open.
             self._read_numbers(data)
             self._damaged(f"{state.name}: etcd is running but not responding")
             self._judge_database(data, is_spoilt=False)
@@ -345,19 +354,20 @@ class _Case:
             self._note_cause(state, findings)
 
     def _read_log(self, state: NodeReport) -> tuple[LogFinding, ...]:
-        """Return what its log says that nothing newer contradicts: neither the log itself nor the members that answer."""
+        """Return the findings in the etcd log that are still current according to the log and the live alarms."""
         read_at = by_clock(state.clock, self._cluster.gathered.at)
         findings = read_log(state.log_tail, read_at=read_at, runs=state.is_running is True)
         alarms = listed_alarms(self._cluster.view)
-        has_room = alarms is not None and all(alarm.kind != "NOSPACE" for alarm in alarms)
-        return tuple(found for found in findings if not (has_room and found.cause is Cause.NO_SPACE))
+        is_nospace_cleared = alarms is not None and all(alarm.kind != "NOSPACE" for alarm in alarms)
+        return tuple(finding for finding in findings if not (is_nospace_cleared and finding.cause is Cause.NO_SPACE))
 
     def _wiped(self, state: NodeReport, data: DataState) -> None:
-        self._verdict, revision = MemberVerdict.WIPED, self._cluster.recorded_revision
-        emptiness = f"{data.directory} {'is empty' if data.exists else 'does not exist'}"
+        self._verdict = MemberVerdict.WIPED
+        revision = self._cluster.recorded_revision
+        description = f"{data.directory} {'is empty' if data.exists else 'does not exist'}"
         if not data.is_empty:
             before = f" (the cluster was previously at revision {revision})" if revision else ""
-            emptiness = f"{data.directory} contains only a newly initialized database without any keys{before}"
+            description = f"{data.directory} contains only a newly initialized database without any keys{before}"
         explanation = hint(
             "An unmounted disk looks the same as a wiped disk. Check on the node that the data disk is mounted:",
             ShellCommand(f"findmnt -T {data.directory}"),
@@ -368,31 +378,31 @@ class _Case:
             explanation = f"The state of the etcd service is {state.talos.etcd.state or 'unknown'}."
         if moved := data.moved_by_people:
             explanation = f"Member data was found in {', '.join(moved)}."
-        self._evidence.append(hint(f"{state.name}: {emptiness}", explanation))
-        self._contradict(Statement.INTACT, emptiness)
+        self._evidence.append(hint(f"{state.name}: {description}", explanation))
+        self._contradict(Statement.INTACT, description)
 
     def _with_data(self, state: NodeReport, data: DataState, findings: Sequence[LogFinding]) -> None:
         self._read_numbers(data)
-        self._found["history"] = data.cluster_id
+        self._result = replace(self._result, history=data.cluster_id)
         cluster = self._cluster
-        place = f"{state.name}: {data.directory}"
+        location = f"{state.name}: {data.directory}"
         damage = find_damage(findings)
         if None not in (data.cluster_id, cluster.cluster_id) and data.cluster_id != cluster.cluster_id:
-            self._of_another_cluster(data.cluster_id or 0, f"{place} belongs to")
-        elif ahead := cluster.ahead_of_the_quorum(state, data):
-            self._foreign(ahead)
-        elif older := cluster.older_than_the_quorum(data):
-            self._found["is_outlived"] = True
-            self._foreign(f"{place} predates the data of the running cluster. {older}")
-        elif gone := self._why_not_a_member(data, findings):
-            self._damaged(gone)
+            self._of_another_cluster(data.cluster_id or 0, f"{location} belongs to")
+        elif ahead_evidence := cluster.ahead_of_the_quorum(state, data):
+            self._foreign(ahead_evidence)
+        elif rebootstrap_evidence := cluster.older_than_the_quorum(data):
+            self._result = replace(self._result, is_outlived=True)
+            self._foreign(f"{location} predates the data of the running cluster. {rebootstrap_evidence}")
+        elif membership_problem := self._why_not_a_member(data, findings):
+            self._damaged(membership_problem)
         elif damage is None and not cluster.is_held and has_only_its_log(data):
             self._verdict = MemberVerdict.DOWN
             self._evidence.append(
-                f"{place} has a WAL but no database. At startup, etcd tries to recreate the database from the WAL"
+                f"{location} has a WAL but no database. At startup, etcd tries to recreate the database from the WAL"
             )
         elif data.damage or not data.has_wal:
-            self._damaged(f"{place}: {data.damage or 'the WAL is missing'}")
+            self._damaged(f"{location}: {data.damage or 'the WAL is missing'}")
         elif damage is not None:
             self._damaged(_said(damage))
         else:
@@ -403,9 +413,9 @@ class _Case:
             self._contradict(Statement.LOST, f"its data exists in {data.directory}")
 
     def _why_not_a_member(self, data: DataState, findings: Sequence[LogFinding]) -> str:
-        """Return whose data it is instead, or that it was removed; empty: neither.
+        """Return evidence that the data belongs to a removed or different member, or an empty string.
 
-        Only a live list is evidence of a removal: a manifest's may be older than the data.
+        The member list in a snapshot manifest is not used, because it may be older than the data.
         """
         removal = find_removal(findings)
         live = self._cluster.view.members
@@ -413,14 +423,14 @@ class _Case:
             return f"the member was removed from the cluster: {removal.line}"
         if live is None or data.member_id in (None, self._row.id):
             return ""
-        data_of = f"the data directory belongs to member {id_text(data.member_id or 0)}"
+        ownership = f"the data directory belongs to member {id_text(data.member_id or 0)}"
         listed = live.by_id(data.member_id or 0)
         if listed is None:
-            return f"{data_of}, which was removed from the cluster"
-        return f"{data_of} ({listed.label}). The directory is a copy of that member's data"
+            return f"{ownership}, which was removed from the cluster"
+        return f"{ownership} ({listed.label}). The directory is a copy of that member's data"
 
     def _judge_database(self, data: DataState, *, is_spoilt: bool) -> None:
-        """A member that cannot start may have a sound database all the same: it holds all that was applied."""
+        """Mark a damaged member as a possible rebuild source if its database is intact."""
         if data.peek is not None and not is_spoilt and not self._cluster.is_accused(self._row.id):
             self._can_be_source = True
             revision = data.peek.revision
@@ -433,34 +443,40 @@ class _Case:
         self._verdict = MemberVerdict.DOWN
         self._can_be_source = data.peek is not None
         running = "is running" if self._refuses_us else "is running but not responding"
-        if any(waits_for_majority(tried) for tried in self._row.tried):
+        if any(waits_for_majority(endpoint) for endpoint in self._row.tried):
             running = "is running and waiting for quorum"
-        doings = {True: running, False: "is not running", None: "may or may not be running"}
-        process = f"etcd {doings[state.is_running]}"
+        process_states = {True: running, False: "is not running", None: "may or may not be running"}
+        process = f"etcd {process_states[state.is_running]}"
         up_to = f" up to revision {data.peek.revision}" if data.peek else ""
         self._evidence.append(f"{state.name}: {process}. The member's data{up_to} is in {data.directory}")
         if self._cluster.is_accused(self._row.id):
             self._damaged("the member has a CORRUPT alarm")
 
     def _read_numbers(self, data: DataState) -> None:
-        self._found["database_bytes"] = data.held_bytes if data.lives_in_process else data.database_bytes
+        database_bytes = data.held_bytes if data.lives_in_process else data.database_bytes
+        self._result = replace(self._result, database_bytes=database_bytes)
         if data.peek is not None:
-            self._found |= {
-                "revision": data.peek.revision,
-                "raft_term": data.peek.term,
-                "applied_index": data.peek.consistent_index,
-            }
+            self._result = replace(
+                self._result,
+                revision=data.peek.revision,
+                raft_term=data.peek.term,
+                applied_index=data.peek.consistent_index,
+            )
 
     def _note_cause(self, state: NodeReport, findings: Sequence[LogFinding]) -> None:
         self._evidence += map(_said, find_hints(findings)[:1])
         self._note(self._what_keeps_down(state, findings))
-        for tried in self._row.tried:
-            self._note_certificates(tried)
+        for endpoint in self._row.tried:
+            self._note_certificates(endpoint)
         if not self._cause and self._cluster.is_held and state.is_running is True:
             self._note(_refused_by_others(self._row, self._cluster.gathered))
 
     def _what_keeps_down(self, state: NodeReport, findings: Sequence[LogFinding]) -> Noted | None:
-        """Return why it does not run although its data is there."""
+        """Return the reason why a member with intact data is down, or None if it is unknown.
+
+        The etcd log takes precedence over the state of the node. A failed startup is reported even if its error is not
+        recognized, because the next startup would fail in the same way.
+        """
         if (finding := find_cause(findings)) is not None:
             return Noted(_said(finding), finding.cause)
         if line := end_of_last_start(state.log_tail):
@@ -471,22 +487,24 @@ class _Case:
             return noted(Cause.DISK_FULL, node=state.name, free=free)
         return noted(Cause.MANIFEST_WRONG, node=state.name) if state.etcd is None else self._changed_address()
 
-    # 4.
     def judge_unseen(self) -> None:
         self._note_silence()
-        look = self._row.look
+        inspection = self._row.look
         member = self._row.member
-        if look is None:
+        if inspection is None:
             self._evidence.append("the member does not match any configured node")
-        elif look.node_state.failure is not None:
-            self._evidence.append(f"cannot inspect node {look.node} ({look.place}): {look.node_state.failure.message}")
+        elif inspection.node_state.failure is not None:
+            self._evidence.append(
+                f"cannot inspect node {inspection.node} ({inspection.place}): {inspection.node_state.failure.message}"
+            )
         else:
-            self._evidence.append(f"node {look.node} ({look.place}) was not inspected")
-        # etcd's own list has a name for everyone who ever started; Talos' nodes may tell none for a while after a reboot.
+            self._evidence.append(f"node {inspection.node} ({inspection.place}) was not inspected")
+        # In etcd's member list, only members that have never started lack a name. Talos may also omit names for a while
+        # after a reboot.
         is_etcd_list = (
-            self._cluster.view.members and not platform_named(self._cluster.gathered.platform).has_machine_api
+            bool(self._cluster.view.members) and not platform_named(self._cluster.gathered.platform).has_machine_api
         )
-        if look is None and member and not member.name and is_etcd_list:
+        if inspection is None and member and not member.name and is_etcd_list:
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(
                 "the member was added to the cluster but never started. It already counts toward quorum. The other "
@@ -495,8 +513,8 @@ class _Case:
             self._contradict(Statement.INTACT, "it never had any data")
         if self._verdict is MemberVerdict.UNKNOWN or self._statement is Statement.LOST:
             self._judge_by_statement()
-        for tried in self._row.tried:
-            self._note_certificates(tried)
+        for endpoint in self._row.tried:
+            self._note_certificates(endpoint)
 
     def _judge_by_statement(self) -> None:
         if self._statement is Statement.LOST:
@@ -506,71 +524,75 @@ class _Case:
             self._verdict = MemberVerdict.SAID_INTACT
             self._evidence.append("the member's data was declared intact (--intact)")
 
-    # What several of them share.
     def _note_silence(self) -> None:
-        does = "cannot query the member" if self._refuses_us else "the member is not responding"
+        problem = "cannot query the member" if self._refuses_us else "the member is not responding"
         failures = [(e.endpoint, e.status.failure) for e in self._row.tried if e.status.failure is not None]
-        self._evidence += [f"{does} at {endpoint}: {failure.message}" for endpoint, failure in failures]
+        self._evidence += [f"{problem} at {endpoint}: {failure.message}" for endpoint, failure in failures]
 
-    def _damaged(self, why: str, *, verdict: MemberVerdict = MemberVerdict.DAMAGED) -> None:
+    def _damaged(self, reason: str, *, verdict: MemberVerdict = MemberVerdict.DAMAGED) -> None:
         self._verdict = verdict
         self._can_be_source = False
-        self._evidence.append(why)
+        self._evidence.append(reason)
 
-    def _foreign(self, why: str) -> None:
-        self._damaged(why, verdict=MemberVerdict.FOREIGN)
+    def _foreign(self, reason: str) -> None:
+        self._damaged(reason, verdict=MemberVerdict.FOREIGN)
 
-    def _contradict(self, said: Statement, seen: str) -> None:
-        if self._statement is said:
-            self._found["contradiction"] = f"the member was declared {said.value}, but {seen}"
+    def _contradict(self, declaration: Statement, fact: str) -> None:
+        if self._statement is declaration:
+            contradiction = f"the member was declared {declaration.value}, but {fact}"
+            self._result = replace(self._result, contradiction=contradiction)
 
-    def _note(self, found: Noted | None) -> None:
-        if found is not None:
-            self._cause = found.cause or self._cause
-            self._evidence.append(found.evidence)
+    def _note(self, fault: Noted | None) -> None:
+        if fault is not None:
+            self._cause = fault.cause or self._cause
+            self._evidence.append(fault.evidence)
 
     def _note_certificates(self, endpoint: EndpointObservation) -> None:
-        found = self._expired_certificate(endpoint) or _refused_connection(self._row.node_state.value, endpoint)
-        if found is None:
+        fault = self._expired_certificate(endpoint) or _refused_connection(self._row.node_state.value, endpoint)
+        if fault is None:
             return
         if not self._cause or self._cause is Cause.MANIFEST_WRONG:
-            self._cause = found.cause
-        if found.evidence not in self._evidence:
-            self._evidence.append(found.evidence)
+            self._cause = fault.cause
+        if fault.evidence not in self._evidence:
+            self._evidence.append(fault.evidence)
 
     def _expired_certificate(self, endpoint: EndpointObservation) -> Noted | None:
-        """Return which certificate has expired of those that it shows to clients or peers."""
-        gathered = self._cluster.gathered
+        """Return evidence that the member's server or peer certificate has expired, or None."""
+        inputs = self._cluster.gathered
         failure = endpoint.status.failure
-        peers = [p for p in gathered.observation.peer_certificates if p.member_id == self._row.id]
-        shown = [endpoint.http.certificate.value, *(p.certificate.value for p in peers)]
-        expired = next((c for c in shown if c is not None and c.not_after <= gathered.at), None)
+        peers = [p for p in inputs.observation.peer_certificates if p.member_id == self._row.id]
+        certificates = [endpoint.http.certificate.value, *(p.certificate.value for p in peers)]
+        expired = next((c for c in certificates if c is not None and c.not_after <= inputs.at), None)
         if expired is not None:
-            ended_at = exact_time_document(expired.not_after)
-            return noted(Cause.CERTIFICATE_EXPIRED, source=expired.source, ended_at=ended_at)
+            expired_at = exact_time_document(expired.not_after)
+            return noted(Cause.CERTIFICATE_EXPIRED, source=expired.source, ended_at=expired_at)
         if failure is not None and failure.code == TlsRefused.code and failure.is_certificate_expired:
             return Noted(failure.message, Cause.CERTIFICATE_EXPIRED)
         return None
 
     def _changed_address(self) -> Noted | None:
-        """Return whether the others look for it where it is not."""
+        """Return evidence that the other members have an outdated peer URL for this member, or None."""
         row = self._row
         state = self._row.node_state.value
         if state is None or state.etcd is None:
             return None
-        listed = row.member.peer_urls if self._cluster.view.members is not None and row.member else None
-        known = sought_in_vain(state.etcd, state.data, listed=listed, addresses=state.addresses)
-        if not known:
+        listed_urls = row.member.peer_urls if self._cluster.view.members is not None and row.member else None
+        stale_urls = sought_in_vain(state.etcd, state.data, listed=listed_urls, addresses=state.addresses)
+        if not stale_urls:
             return None
-        own = ",".join(state.etcd.peer_urls)
-        way_out = (
+        current_urls = ",".join(state.etcd.peer_urls)
+        remedy = (
             "replace the member. Do not use `etcdctl member update` on a learner. On etcd 3.4 and 3.5, the learner "
             "could then never be promoted"
         )
         if row.is_voter:
             member = id_text(row.id) if row.id is not None else "ID"
-            way_out = hint("update the member list:", ShellCommand(f"etcdctl member update {member} --peer-urls={own}"))
-        return noted(Cause.ADDRESS_CHANGED, node=state.name, known=",".join(known), own=own, way_out=way_out)
+            remedy = hint(
+                "update the member list:", ShellCommand(f"etcdctl member update {member} --peer-urls={current_urls}")
+            )
+        return noted(
+            Cause.ADDRESS_CHANGED, node=state.name, known=",".join(stale_urls), own=current_urls, way_out=remedy
+        )
 
 
 def _said(finding: LogFinding) -> str:
@@ -578,7 +600,7 @@ def _said(finding: LogFinding) -> str:
 
 
 def _deleted_files(state: NodeReport | None) -> Noted | None:
-    """Return what was deleted under a running process, or that an empty directory contradicts it."""
+    """Return evidence that a running member's files were deleted or its data directory is empty, or None."""
     data = state.data if state else None
     if state is None or data is None or data.is_whole:
         return None
@@ -587,10 +609,17 @@ def _deleted_files(state: NodeReport | None) -> Noted | None:
             f"etcd is running, but {data.directory} is empty. Do not stop etcd until you have located its data"
         )
         return empty if data.is_empty else None
+
+    if data.is_empty:
+        deleted = "all files were"
+    elif data.database_bytes:
+        deleted = "the WAL was"
+    else:
+        deleted = "the database was"
     probe_seconds = state.etcd.liveness_seconds if state.etcd else None
     return noted(
         Cause.FILES_GONE,
-        lost="all files were" if data.is_empty else "the WAL was" if data.database_bytes else "the database was",
+        lost=deleted,
         directory=data.directory,
         soon=". Because the data directory itself was deleted, etcd will exit within 30 s" if data.ends_soon else "",
         probe=f" (after its liveness probe has failed for {probe_seconds} s)" if probe_seconds else "",
@@ -598,7 +627,7 @@ def _deleted_files(state: NodeReport | None) -> Noted | None:
 
 
 def _refused_connection(state: NodeReport | None, endpoint: EndpointObservation) -> Noted | None:
-    """Return why no secure connection to a member that runs comes about: to start it would change nothing."""
+    """Return evidence that the TLS handshake with a running member failed, or None. A restart would not fix this."""
     failure = endpoint.status.failure
     if failure is None or failure.code != TlsRefused.code:
         return None
@@ -614,26 +643,26 @@ def _refused_connection(state: NodeReport | None, endpoint: EndpointObservation)
     )
 
 
-def _refused_by_others(row: MemberAssessment, gathered: Gathered) -> Noted | None:
-    """Return why another member refuses its peer certificate: it is told only that it is refused, and waits.
+def _refused_by_others(row: MemberAssessment, inputs: Gathered) -> Noted | None:
+    """Search the other members' logs for the reason why they reject this member's peer certificate.
 
-    rafthttp/probing_status.go says so every five seconds, with the id; older lines may be of a certificate that it
-    had before.
+    The rejected member does not receive the reason. Its peers log it with the member ID every five seconds
+    (rafthttp/probing_status.go). Older log lines are ignored, because they may refer to a previous certificate.
     """
     if row.id is None:
         return None
-    for look in gathered.looks:
-        state = look.node_state.value
-        if state is None or look is row.look:
+    for inspection in inputs.looks:
+        state = inspection.node_state.value
+        if state is None or inspection is row.look:
             continue
-        read_at = by_clock(state.clock, gathered.at)
-        about_it = [
+        read_at = by_clock(state.clock, inputs.at)
+        certificate_errors = [
             line
             for line in lines_since(state.log_tail, read_at - _LATELY, read_at=read_at)
             if "x509: " in line and f'"{id_text(row.id)}"' in line
         ]
-        if (finding := find_cause(read_log(about_it))) is not None:
+        if (finding := find_cause(read_log(certificate_errors))) is not None:
             return Noted(
-                f"{look.node} rejects connections from this member. On that node, {_said(finding)}", finding.cause
+                f"{inspection.node} rejects connections from this member. On that node, {_said(finding)}", finding.cause
             )
     return None

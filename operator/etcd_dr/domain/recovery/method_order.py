@@ -1,10 +1,10 @@
-"""Sorts recovery methods by the data that they keep.
+"""Sort recovery candidates by how much data they preserve.
 
-The order is: the recommended method, the volumes of deleted PVCs, the methods that lose nothing, and the other possible
-methods. Methods that are not possible come last.
+The recommended method comes first. It is followed by reattaching the volumes of deleted PVCs, the methods that lose no
+data, and the remaining possible methods. Methods that are not possible come last.
 
 Among the methods that lose data, a source with a higher revision comes first. The exception is a cluster that was
-bootstrapped again empty. Its data comes last at any revision, because it lacks everything that was written before.
+bootstrapped again on empty disks. Its data comes last at any revision, because it lacks all earlier writes.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.snapshots.raised_revisions import revision_of
 
 
-def sort_methods(candidates: Iterable[Candidate], case: Situation) -> tuple[Candidate, ...]:
-    """Return the methods in the order in which they are listed. Equal methods keep their order."""
+def sort_methods(candidates: Iterable[Candidate], situation: Situation) -> tuple[Candidate, ...]:
+    """Return the candidates in display order. The sort is stable."""
 
     def rank(candidate: Candidate) -> tuple[float, ...]:
         group = (
@@ -29,15 +29,19 @@ def sort_methods(candidates: Iterable[Candidate], case: Situation) -> tuple[Cand
         )
         if not candidate.is_possible or candidate.keeps_data:
             return group
-        return (*group, _uses_emptied_data(candidate, case), -_kept_revision(candidate, case))
+        return (*group, _uses_emptied_data(candidate, situation), -_kept_revision(candidate, situation))
 
     return tuple(sorted(candidates, key=rank))
 
 
-def _uses_emptied_data(candidate: Candidate, case: Situation) -> bool:
-    assessment = case.assessment
+def _uses_emptied_data(candidate: Candidate, situation: Situation) -> bool:
+    assessment = situation.assessment
     if candidate.way is Way.RESTORE:
-        return any(case.is_of_emptied_cluster(each) for each in case.snapshots if str(each.id) == candidate.target)
+        return any(
+            situation.is_of_emptied_cluster(snapshot)
+            for snapshot in situation.snapshots
+            if str(snapshot.id) == candidate.target
+        )
     if candidate.way is Way.REBUILD:
         source = assessment.member(candidate.target)
         if source in assessment.rivals:
@@ -47,12 +51,17 @@ def _uses_emptied_data(candidate: Candidate, case: Situation) -> bool:
     return assessment.setback is not None or any(member.is_outlived for member in assessment.members)
 
 
-def _kept_revision(candidate: Candidate, case: Situation) -> float:
-    """Return the revision of the data that the method keeps. Unread data may be the newest, so it counts as infinite."""
+def _kept_revision(candidate: Candidate, situation: Situation) -> float:
+    """Return the revision of the data that the candidate preserves.
+
+    An unknown member revision is treated as infinite, because that member may have the newest data.
+    """
     if candidate.moment is not None:
         return candidate.moment.revision
     if candidate.way is Way.RESTORE:
-        return next((revision_of(each) for each in case.snapshots if str(each.id) == candidate.target), 0)
+        return next(
+            (revision_of(snapshot) for snapshot in situation.snapshots if str(snapshot.id) == candidate.target), 0
+        )
     if candidate.way is Way.REBUILD:
-        return case.assessment.member(candidate.target).revision or math.inf
-    return case.assessment.lowest_live_revision or math.inf
+        return situation.assessment.member(candidate.target).revision or math.inf
+    return situation.assessment.lowest_live_revision or math.inf

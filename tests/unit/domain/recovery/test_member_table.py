@@ -13,7 +13,6 @@ from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.assessing import MemberTable, list_members
 from etcd_dr.domain.recovery.assessment import (
     Gathered,
     MemberAssessment,
@@ -22,6 +21,7 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     judge_voters,
 )
+from etcd_dr.domain.recovery.member_table import MemberTable, list_members
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure

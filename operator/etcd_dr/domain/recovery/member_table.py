@@ -1,0 +1,253 @@
+"""Determine which members a cluster has, which of them vote and which node each runs on."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from urllib.parse import urlsplit
+
+from etcd_dr.domain.cluster import EtcdVersion, Member, id_text, parse_id_text
+from etcd_dr.domain.database import DatabasePeek
+from etcd_dr.domain.members.cluster_view import ClusterView, same_place
+from etcd_dr.domain.members.observation import NOT_ASKED, EndpointObservation
+from etcd_dr.domain.recovery.assessment import (
+    Gathered,
+    MemberAssessment,
+    MemberVerdict,
+    NodeLook,
+)
+from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember, StoredMembers, correct_members
+
+_OF_K3S = re.compile(r"-[0-9a-f]{8}$", re.ASCII)
+"""The suffix that k3s and RKE2 append to the node name to form the member name. It is lost with the node's data."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberTable:
+    """The cluster's members and their nodes, sorted by name and not yet evaluated.
+
+    `source` describes where the member list came from. `removed` contains the members that appear in that list but are
+    no longer in the Raft configuration.
+    """
+
+    rows: tuple[MemberAssessment, ...]
+    source: str
+    is_live: bool
+    removed: tuple[MisrecordedMember, ...] = ()
+
+
+def list_members(inputs: Gathered, view: ClusterView, *, cluster_id: int | None) -> MemberTable:
+    """Determine the cluster's members and match them to the configured nodes.
+
+    - The live member list is preferred. The fallbacks are the newest database on the nodes, the newest manifest that
+      lists members, and finally the nodes' etcd settings.
+    - If a database or a member's metrics contradict the list, the Raft configuration determines which members vote (see
+      `domain/health/membership.py`).
+    - A member that is missing from a newer database was removed, and does not vote.
+    - etcd allows duplicate member names. They are made unique by appending the member ID or the node name.
+    - A node that matches no member gets its own row. It may be a replacement or the node of a removed member.
+
+    `cluster_id` is None if the cluster's ID is unknown.
+    """
+    manifest = None
+    if view.members is not None:
+        members = view.members.members
+        source = f"the response of {view.members_from}"
+    else:
+        manifest = next((s.manifest for s in reversed(inputs.snapshots) if s.manifest.topology), None)
+        members = _topology(manifest) if manifest else ()
+        source = f"the manifest of snapshot {manifest.id}" if manifest else "the etcd settings on the nodes"
+    newest = _newest_database(inputs, view, cluster_id)
+    is_newest = manifest is None or (newest is not None and newest.revision >= manifest.database.revision)
+    if view.members is None and newest is not None and newest.members and is_newest:
+        # Up to etcd 3.5.19, the database still lists a promoted member as a learner (etcd-io/etcd#19557). Without the
+        # Raft configuration, the learner flag can be trusted only for a member that has never started.
+        stored = StoredMembers.of(newest.members, newest.raft)
+        voting = tuple(replace(member, is_learner=member.is_learner and not member.name) for member in newest.members)
+        members = voting if stored.raft is None else stored.corrected
+        source = "the newest database on the nodes"
+
+    misrecorded = inputs.misrecorded(cluster_id) if _raft_ignores_lists(view) else ()
+    ids = {member.id for member in members}
+    removed = tuple(entry for entry in misrecorded if entry.is_really is Misrecorded.REMOVED and entry.id in ids)
+    members = correct_members(members, removed if view.members is not None else misrecorded)
+
+    matches = _match(members, inputs.looks, cluster_id)
+    rows = [_row(member, matches.get(member.id), view, is_voter=not member.is_learner) for member in members]
+    matched_nodes = {inspection.node for inspection in matches.values()}
+    for inspection in inputs.looks:
+        if inspection.node in matched_nodes:
+            continue
+        data = inspection.data
+        has_cluster_data = data is not None and data.cluster_id is not None and data.cluster_id == cluster_id
+        # An unmatched node counts as a voter only if the member list is missing or may be outdated.
+        is_voter = not members or (view.members is None and has_cluster_data)
+        rows.append(_row(None, inspection, view, is_voter=is_voter))
+
+    if newest is not None:
+        live_members = view.members.members if view.members else ()
+        for index, row in enumerate(rows):
+            if _was_removed(row, newest) or _is_gone(row, newest=newest, shown=live_members):
+                rows[index] = replace(row, is_voter=False)
+    return MemberTable(
+        tuple(sorted(_with_names_of_their_own(rows), key=lambda row: row.name)),
+        source,
+        is_live=view.members is not None,
+        removed=removed,
+    )
+
+
+def _raft_ignores_lists(view: ClusterView) -> bool:
+    """Return whether Raft ignores removed members that are still in the member list, as it does up to etcd 3.6."""
+    versions = (EtcdVersion.parse(status.version) for _, status in view.statuses)
+    return all(version is None or version.minor_line < (3, 7) for version in versions)
+
+
+def _newest_database(inputs: Gathered, view: ClusterView, cluster_id: int | None) -> DatabasePeek | None:
+    """Return the node database with the highest applied index, or None if none is ahead of the live members.
+
+    The live member list can be outdated. If the other members are down, a removed member may keep running and report
+    its old list.
+    """
+    databases = []
+    for inspection in inputs.looks:
+        data = inspection.data
+        if not data or not data.peek or data.cluster_id != cluster_id:
+            continue
+        # A database that does not list its own member belongs to a removed member or has no usable member list.
+        if data.member_id in data.peek.peer_urls:
+            databases.append(data.peek)
+
+    newest = max(databases, key=_applied, default=None)
+    live_index = max((status.raft_applied_index for _, status in view.statuses), default=0)
+    return newest if newest is not None and _applied(newest) > live_index else None
+
+
+def _applied(peek: DatabasePeek) -> int:
+    return peek.consistent_index or 0
+
+
+def _was_removed(row: MemberAssessment, newest: DatabasePeek) -> bool:
+    """Return whether the member was removed after its own database was last written, according to `newest`.
+
+    The two member lists must have at least two members in common, because a member that was bootstrapped again under
+    its old ID has an unrelated list. If a replacement member is listed for the node, the row still votes, regardless of
+    the node's data.
+    """
+    data = row.data
+    if data is None or data.peek is None or data.member_id is None or row.id in newest.peer_urls:
+        return False
+    shared = data.peek.peer_urls.keys() & newest.peer_urls.keys()
+    return data.member_id not in shared and len(shared) > 1 and 0 < _applied(data.peek) < _applied(newest)
+
+
+def _is_gone(row: MemberAssessment, *, newest: DatabasePeek, shown: Sequence[Member]) -> bool:
+    """Return whether the member is in the live member list although a newer database no longer lists it."""
+    shared = newest.peer_urls.keys() & {member.id for member in shown}
+    return row.member is not None and row.member in shown and row.member.id not in shared and len(shared) > 1
+
+
+def _with_names_of_their_own(rows: Sequence[MemberAssessment]) -> Iterator[MemberAssessment]:
+    """Append the member ID or node name to duplicate names.
+
+    If a listed member and an unmatched node share a name, only the node's row is renamed.
+    """
+    member_name_counts = Counter(row.name for row in rows if row.member)
+    row_name_counts = Counter(row.name for row in rows)
+    for row in rows:
+        if row.member and member_name_counts[row.name] > 1:
+            yield replace(row, name=f"{row.name}-{id_text(row.member.id)}")
+        elif not row.member and row_name_counts[row.name] > 1:
+            yield replace(row, name=f"{row.name}-{row.node}")
+        else:
+            yield row
+
+
+def _topology(manifest: Manifest) -> tuple[Member, ...]:
+    members = []
+    for row in manifest.topology:
+        member_id = parse_id_text(row.id)
+        if member_id is not None:
+            members.append(Member(member_id, row.name, row.peer_urls, row.client_urls, row.is_learner))
+    return tuple(members)
+
+
+def _match(members: Sequence[Member], inspections: Sequence[NodeLook], cluster_id: int | None) -> dict[int, NodeLook]:
+    """Map member IDs to node inspections, trying the most reliable criterion first. Each node is used at most once."""
+    matches: dict[int, NodeLook] = {}
+    matched_nodes: set[str] = set()
+    for criterion in range(5):
+        for member in members:
+            unmatched = (inspection for inspection in inspections if inspection.node not in matched_nodes)
+            inspection = next(
+                (inspection for inspection in unmatched if _signs(member, inspection, cluster_id)[criterion]), None
+            )
+            if member.id not in matches and inspection is not None:
+                matches[member.id] = inspection
+                matched_nodes.add(inspection.node)
+    return matches
+
+
+def _signs(member: Member, inspection: NodeLook, cluster_id: int | None) -> tuple[bool, bool, bool, bool, bool]:
+    """Return the result of each test for whether the member runs on this node, most reliable first.
+
+    Peer URLs are compared first, because a replaced member has a new ID on the same node.
+    """
+    launch = inspection.launch
+    data = inspection.data
+    hosts = {urlsplit(url).hostname for url in (*member.peer_urls, *member.client_urls)}
+    has_name_suffix = launch is not None and launch.server is not None
+    node_name = _OF_K3S.sub("", member.name) if has_name_suffix else member.name
+    return (
+        launch is not None and any(same_place(a, b) for a in launch.peer_urls for b in member.peer_urls),
+        launch is not None and bool(member.name) and launch.member_name == member.name,
+        data is not None and data.member_id == member.id and cluster_id in (None, data.cluster_id),
+        inspection.node == node_name,
+        bool(hosts & {inspection.node, *re.split(r"[@\s/\[\]]+", inspection.place)}),
+    )
+
+
+def _row(member: Member | None, inspection: NodeLook | None, view: ClusterView, *, is_voter: bool) -> MemberAssessment:
+    """Build an unevaluated row for a member, or for a node that matches no member."""
+    launch = inspection.launch if inspection else None
+    listed_urls = member.client_urls if member else ()
+    configured_urls = launch.client_urls if launch else ()
+    client_urls = (*listed_urls, *configured_urls)
+    if member is not None:
+        observation = next((e for e in view.answering if view.member_id(e) == member.id), None)
+        listed_failures = next((row.tried for row in view.listed if row.member.id == member.id), ())
+    else:
+        observation = next(_at(view.answering, client_urls), None)
+        listed_failures = ()
+    foreign = next(_at(view.foreign, client_urls), None)
+    failed_endpoints = tuple({e.endpoint: e for e in (*listed_failures, *_at(view.silent, client_urls))}.values())
+    queried = observation or foreign or next(iter(failed_endpoints), None)
+    name = (
+        (member.name if member else "")
+        or (launch.member_name if launch else "")
+        or (inspection.node if inspection else "")
+    )
+    return MemberAssessment(
+        name=name or id_text(member.id if member else 0),
+        node=inspection.node if inspection else "",
+        id=member.id if member else None,
+        is_voter=is_voter,
+        peer_urls=(member.peer_urls if member else ()) or (launch.peer_urls if launch else ()),
+        client_urls=listed_urls or configured_urls,
+        verdict=MemberVerdict.UNKNOWN,
+        evidence=(),
+        node_state=inspection.node_state if inspection else NOT_ASKED,
+        endpoint=queried.endpoint if queried else next(iter(client_urls), ""),
+        member=member,
+        look=inspection,
+        seen=observation,
+        foreign=foreign,
+        tried=failed_endpoints,
+    )
+
+
+def _at(endpoints: Iterable[EndpointObservation], urls: Sequence[str]) -> Iterator[EndpointObservation]:
+    return (e for e in endpoints if any(same_place(e.endpoint, url) for url in urls))
