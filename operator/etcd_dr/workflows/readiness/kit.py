@@ -1,9 +1,9 @@
-"""Make a break-glass kit (configuration, page, facts, and the sums of all three), and find out whether it would do.
+"""Creates a break-glass kit and checks whether it is sufficient for a recovery.
 
-- A check changes nothing: each part is asked for what a recovery would ask of it.
-- One answer never hides another: what fails is a check with its next step, and only what depends on it is left out.
-- That a key fits is known from the first bytes of a snapshot, and says nothing about the rest of it: that is what
-  `verify_snapshot` is for.
+The checks exercise the same dependencies as a recovery, but leave the cluster and its snapshots unchanged. A failure is
+reported as a check result with a hint, and only the checks that depend on it are skipped.
+
+The key check decrypts only the first bytes of a snapshot. Use `verify_snapshot` to verify all of the data.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ import hashlib
 import json
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from etcd_dr.documents.kit_metadata import KitMetadataDocument
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import known_changes
 from etcd_dr.domain.changes.retention import KeptLog
 from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.kit import (
@@ -88,24 +88,16 @@ def make_kit(
     program: PackedProgram | None = None,
     script: bytes = b"",
 ) -> tuple[Path, ...]:
-    """Write the kit and return its files, with the `program` in it where there is one to be had.
+    """Write a break-glass kit to `directory` and return the paths of its files.
 
-    `script` builds a moment between two snapshots without etcd-dr; empty: no changes are recorded.
+    `program` is the etcd-dr release archive to include, if any. `script` is the standalone point-in-time recovery
+    script, which is empty if changes are not recorded.
 
-    Raises UsageError where the directory has anything in it, FileUnreadable, LocalStorageFull.
+    Raises UsageError if the directory is not empty, and FileUnreadable or LocalStorageFull if a file operation fails.
     """
     check_new_directory(directory)
     facts = replace(facts, archive=program.archive if program is not None else None)
-    document = {
-        "version": 1,
-        **chosen_document(
-            facts,
-            "cluster store=store_url made_at tool_version server_version snapshot_id recipients",
-            time=datetime.isoformat,
-        ),
-        "peer_urls": [url for member in facts.topology for url in member.peer_urls],
-        "archive": facts.archive and chosen_document(facts.archive, "name unpacked_bytes"),
-    }
+    document = KitMetadataDocument.of(facts).to_dict()
     bodies = {
         CONFIG_NAME: configuration.encode(),
         PAGE_NAME: recovery_page(facts).encode(),
@@ -116,8 +108,10 @@ def make_kit(
     if script:
         bodies[SCRIPT_NAME] = script
     digests = {name: hashlib.sha256(body) for name, body in bodies.items()}
+
     directory.mkdir(mode=0o700, exist_ok=True)
-    if program is not None:  # first: if there is no room, the directory stays empty for another try
+    # Write the large archive first. If the disk is full, the directory stays empty and the command can be retried.
+    if program is not None:
         name = program.archive.name
         digests[name] = _write_program(program, directory / name, sink=sink)
     bodies[SUMS_NAME] = "".join(f"{digest.hexdigest()}  {name}\n" for name, digest in digests.items()).encode()
@@ -140,15 +134,18 @@ def _write_program(program: PackedProgram, target: Path, *, sink: FileSink) -> h
 
 
 class _Enough(Exception):
-    """The first plain bytes have come: the key fits."""
+    """Raised to stop decoding as soon as the first decrypted bytes show that the key works."""
 
 
 def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decoder]) -> EtcdDrError | None:
-    """Return what keeps the snapshot from being opened, None where it opens. `decoder` may raise, too."""
+    """Decode the start of a snapshot, and return the error or None on success.
+
+    An error from the `decoder` factory is also returned instead of raised.
+    """
     store = archive.store
     key = archive.layout.data(snapshot.id)
 
-    def take(piece: bytes) -> None:
+    def stop_at_first_bytes(piece: bytes) -> None:
         if piece:
             raise _Enough
 
@@ -156,7 +153,7 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
         with store.read(key) as chunks:
             decoder().decode(
                 chunks,
-                take,
+                stop_at_first_bytes,
                 stages=snapshot.manifest.stages,
                 subject=store.url(key),
                 limit_bytes=snapshot.summary.database_bytes,
@@ -174,7 +171,7 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
 
 
 def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator[KitCheck]:
-    """Check the kit's own files, and those that its configuration names."""
+    """Verify the kit's checksums, and check that the files referenced in its configuration are readable."""
     yield _sums_check(directory)
     missing = [f"{path} ({key})" for key, path in needed if not _can_read(path)]
     if missing:
@@ -187,17 +184,19 @@ def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator
 def _sums_check(directory: Path) -> KitCheck:
     try:
         lines = (directory / SUMS_NAME).read_text(encoding="ascii").splitlines()
-        wanted = {name: digest for digest, _, name in (line.partition("  ") for line in lines)}
-        names = [CONFIG_NAME, PAGE_NAME, FACTS_NAME, *([SIGNERS_NAME] if SIGNERS_NAME in wanted else [])]
-        found = {name: hashlib.sha256(_head(directory / name)).hexdigest() for name in names}
+        expected = {name: digest for digest, _, name in (line.partition("  ") for line in lines)}
+        names = [CONFIG_NAME, PAGE_NAME, FACTS_NAME]
+        if SIGNERS_NAME in expected:
+            names.append(SIGNERS_NAME)
+        actual = {name: hashlib.sha256(_head(directory / name)).hexdigest() for name in names}
     except (OSError, ValueError) as error:
         return failed("kit", f"the kit in {directory} is incomplete: {error}"[:300], MAKE_ANEW)
-    changed = sorted(name for name, digest in found.items() if wanted.get(name) != digest)
+    changed = sorted(name for name, digest in actual.items() if expected.get(name) != digest)
     if changed:
-        words = f"these files were modified after the kit was created: {', '.join(changed)}"
+        detail = f"these files were modified after the kit was created: {', '.join(changed)}"
         return warned(
             "kit",
-            words,
+            detail,
             hint(
                 "If the change was intentional, you can ignore this warning. Otherwise, create the kit again:",
                 ShellCommand("etcd-dr kit create DIRECTORY"),
@@ -206,9 +205,9 @@ def _sums_check(directory: Path) -> KitCheck:
     return passed("kit", "the kit's files match their checksums")
 
 
-def _head(path: Path, most_bytes: int = _MOST_BYTES) -> bytes:
+def _head(path: Path, max_bytes: int = _MOST_BYTES) -> bytes:
     with path.open("rb") as file:
-        return file.read(most_bytes)
+        return file.read(max_bytes)
 
 
 def _can_read(path: Path) -> bool:
@@ -243,12 +242,11 @@ class KitPorts:
 
     @property
     def context(self) -> Context:
-        """That of the archive."""
         return self.archive.context
 
 
 def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
-    """Yield the checks that need the store, the tools and the nodes. Raises Cancelled."""
+    """Yield the results of checking the store, the etcd binaries and the nodes. Raises Cancelled."""
     newest = None
     try:
         catalogue = read_catalogue(ports.archive, with_recoveries=True)
@@ -259,35 +257,38 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
         yield from _snapshot_checks(directory, catalogue, newest, ports=ports)
         yield from _lock_checks(ports.archive)
     ports.context.raise_if_cancelled()
-    archive = _archive_check(directory, newest, ports)
-    yield archive
-    yield from _tool_checks(newest, ports, is_in_kit=newest is not None and archive.result is KitResult.PASSED)
+    archive_check = _archive_check(directory, newest, ports)
+    yield archive_check
+    yield from _tool_checks(newest, ports, is_in_kit=newest is not None and archive_check.result is KitResult.PASSED)
     ports.context.raise_if_cancelled()
     yield from _node_checks(ports)
     if newest is not None:
         ports.context.raise_if_cancelled()
-        for each in ports.find_differences(newest):
-            yield (warned if each.hinders else passed)(each.code, each.summary, each.before or each.after)
+        for difference in ports.find_differences(newest):
+            build_check = warned if difference.hinders else passed
+            yield build_check(difference.code, difference.summary, difference.before or difference.after)
 
 
 def _snapshot_checks(
     directory: Path, catalogue: Catalogue, newest: Snapshot | None, *, ports: KitPorts
 ) -> Iterator[KitCheck]:
     now = ports.context.clock.now()
-    proven = sum(snapshot.is_proven for snapshot in catalogue.everything)
-    found = count(len(catalogue.everything), "snapshot")
-    holds = f"{ports.archive.store.url(ports.archive.layout.root)} has {found} ({proven} verified)"
+    verified_count = sum(snapshot.is_proven for snapshot in catalogue.everything)
+    snapshot_count = count(len(catalogue.everything), "snapshot")
+    store_summary = (
+        f"{ports.archive.store.url(ports.archive.layout.root)} has {snapshot_count} ({verified_count} verified)"
+    )
     if catalogue.is_signed_unasked or (ports.archive.store.signatures.are_asked_for and catalogue.everything):
         yield signer_check(catalogue)
     if newest is None and catalogue.unsigned:
-        yield passed("store", holds)
+        yield passed("store", store_summary)
         yield left_out("key", "cannot test the key without a trusted snapshot")
         return
     if newest is None:
-        yield failed("store", holds, hint("Take and verify a snapshot:", ShellCommand("etcd-dr snapshot save")))
+        yield failed("store", store_summary, hint("Take and verify a snapshot:", ShellCommand("etcd-dr snapshot save")))
         yield left_out("key", "cannot test the key without a verified snapshot")
         return
-    yield passed("store", holds)
+    yield passed("store", store_summary)
     yield judged_check("newest snapshot", judge_newest(catalogue.snapshots[-1], newest))
     age = judge_age(newest.taken_at, now=now, interval=ports.interval, thresholds=ports.terms.thresholds)
     yield judged_check("snapshot age", age)
@@ -300,27 +301,27 @@ def _snapshot_checks(
         yield passed("key", f"no key is needed for {newest.id}")
     log = _read_log(ports)
 
-    def stay_of(needed: NeededKey) -> Stay | None:
+    def retention_of(needed: NeededKey) -> Stay | None:
         ids = needed.snapshot_ids
-        terms = ports.terms.changes
-        kept = KeptLog(log, terms.keep) if terms.is_enabled and isinstance(log, ChangeLog) else None
-        return expected_stay(catalogue, ids, ports.policy, now=now, interval=ports.interval, changes=kept)
+        settings = ports.terms.changes
+        retained_log = KeptLog(log, settings.keep) if settings.is_enabled and isinstance(log, ChangeLog) else None
+        return expected_stay(catalogue, ids, ports.policy, now=now, interval=ports.interval, changes=retained_log)
 
     checks = (
-        other_keys_check(catalogue.snapshots, ports.keys_at_hand, tried_id=newest.summary.id, stay_of=stay_of),
+        other_keys_check(catalogue.snapshots, ports.keys_at_hand, tried_id=newest.summary.id, stay_of=retention_of),
         judged_check("drill", judge_drills(catalogue, now=now, max_age=ports.terms.drill_max_age)),
         key_file_check(newest, closed_in(catalogue)),
     )
     yield from filter(None, checks)
     yield from _log_checks(log, catalogue, newest, ports=ports)
-    then = _told(directory, "peer_urls")
-    if isinstance(then, list):
-        now_there = [url for member in newest.manifest.topology for url in member.peer_urls]
-        yield topology_check([str(url) for url in then], now_there)
+    kit_urls = _told(directory, "peer_urls")
+    if isinstance(kit_urls, list):
+        snapshot_urls = [url for member in newest.manifest.topology for url in member.peer_urls]
+        yield topology_check([str(url) for url in kit_urls], snapshot_urls)
 
 
 def _read_log(ports: KitPorts) -> ChangeLog | EtcdDrError | None:
-    """Return the log of changes, or why it cannot be listed; None: another tool takes the backups."""
+    """Return the change log or the error from listing it. Return None for a cluster with external backups."""
     if ports.terms.is_watched:
         return None
     try:
@@ -336,16 +337,19 @@ def _log_checks(
     *,
     ports: KitPorts,
 ) -> Iterator[KitCheck]:
-    """Say until when every moment can be had, and open the newest segment as a recovery would; nothing where none are recorded."""
+    """Report the point-in-time recovery window and check that the newest change log segment is readable.
+
+    Yields nothing if changes are not recorded.
+    """
     if isinstance(log, EtcdDrError):
-        said = f"cannot list the change log, so a recovery would restore only the newest snapshot: {log}"
-        yield warned("log of changes", said, log.next_step)
+        detail = f"cannot list the change log, so a recovery would restore only the newest snapshot: {log}"
+        yield warned("log of changes", detail, log.next_step)
     if not isinstance(log, ChangeLog):
         return
     now = ports.context.clock.now()
     problem = None
-    known = known_changes(log, catalogue, ports.terms.changes, seen_at=now, now=now)
-    if known is None:
+    status = known_changes(log, catalogue, ports.terms.changes, seen_at=now, now=now)
+    if status is None:
         return
     if log.newest is not None:
         try:
@@ -353,23 +357,25 @@ def _log_checks(
             read_segment(archive, log.newest.segments[-1], decoder=ports.decoder())
         except EtcdDrError as error:
             problem = error
-    yield log_check(known, problem, proven_at=newest.taken_at)
+    yield log_check(status, problem, proven_at=newest.taken_at)
 
 
 def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
-    """Say that a recovery was left unfinished, weeks ago perhaps: another one is refused until it has ended. Then try what a recovery
-    needs before it begins: found out here, and not on the night itself."""
+    """Check that no unfinished recovery holds the recovery lock and that the store is writable.
+
+    Either problem would block a recovery, and could otherwise go unnoticed until an emergency.
+    """
     try:
-        held = read_lock(archive)
+        lock = read_lock(archive)
     except EtcdDrError as error:
         yield _fault("other recoveries", error)
     else:
-        if held is not None:
-            name = held.recovery_id
-            since = f"{held.since:%Y-%m-%d %H:%M} UTC"
+        if lock is not None:
+            name = lock.recovery_id
+            since = f"{lock.since:%Y-%m-%d %H:%M} UTC"
             yield warned(
                 "other recoveries",
-                f"recovery {name}, started by {held.by} at {since}, is unfinished and blocks other recoveries",
+                f"recovery {name}, started by {lock.by} at {since}, is unfinished and blocks other recoveries",
                 hint(
                     "Check the progress of that recovery:",
                     ShellCommand(f"etcd-dr recover status {name}"),
@@ -379,8 +385,8 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
                 ),
             )
     try:
-        seen = archive.store.guarantees()
-        problem = "" if seen.can_write else seen.detail
+        guarantees = archive.store.guarantees()
+        problem = "" if guarantees.can_write else guarantees.detail
     except StoreError as error:
         problem = str(error)
     if not problem:
@@ -395,7 +401,7 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
 
 
 def _told(directory: Path, key: str) -> Any:
-    """Return what the kit's facts say; None: nothing, or they cannot be read."""
+    """Return a value from kit.json, or None if the key is missing or the file is unreadable."""
     try:
         return json.loads(_head(directory / FACTS_NAME))[key]
     except (OSError, ValueError, KeyError, TypeError):
@@ -403,18 +409,21 @@ def _told(directory: Path, key: str) -> Any:
 
 
 def _tool_checks(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[KitCheck]:
-    """Look for etcd's programs on this machine. `is_in_kit`: the kit's archive brings them."""
+    """Check that the etcd binaries are available on this machine.
+
+    If the kit's archive includes the binaries (`is_in_kit`), a missing restore tool is only a warning.
+    """
     server = EtcdVersion.parse(newest.summary.etcd_version or "") if newest else None
-    wanted = f"for etcd {server}" if server else "(the cluster's etcd version is unknown)"
-    unpack = (
+    version_note = f"for etcd {server}" if server else "(the cluster's etcd version is unknown)"
+    unpack_hint = (
         f"The kit's archive includes the etcd binaries. Run etcd-dr from that archive, as described in {PAGE_NAME}."
     )
     for name, programs in (("restore tool", ports.restorer), ("etcd for drills", ports.host)):
         try:
-            yield passed(name, f"{programs.version_for(server)} {wanted}")
+            yield passed(name, f"{programs.version_for(server)} {version_note}")
         except EtcdDrError as error:
             is_needed = programs is ports.restorer and not is_in_kit
-            step = unpack if is_in_kit else error.next_step
+            step = unpack_hint if is_in_kit else error.next_step
             yield _fault(name, error) if is_needed else warned(name, error.message, step)
 
 
@@ -424,13 +433,13 @@ _WITH_ARCHIVE = hint(
 
 
 def _archive_check(directory: Path, newest: Snapshot | None, ports: KitPorts) -> KitCheck:
-    """Unpack the program that is in the kit and start it, as one would on a machine that has nothing."""
+    """Check that the etcd-dr archive in the kit can be unpacked and run."""
     try:
-        told = _told(directory, "archive")
-        archive = KitArchive(Path(told["name"]).name, (), int(told["unpacked_bytes"]))
-    except (ValueError, KeyError, TypeError):  # made without one, maybe by an earlier version
-        what = "the kit does not include etcd-dr, so etcd-dr must already be installed on the recovery machine"
-        return left_out("archive", what, _WITH_ARCHIVE)
+        metadata = _told(directory, "archive")
+        archive = KitArchive(Path(metadata["name"]).name, (), int(metadata["unpacked_bytes"]))
+    except (ValueError, KeyError, TypeError):  # The kit has no archive. Earlier releases omit the key.
+        detail = "the kit does not include etcd-dr, so etcd-dr must already be installed on the recovery machine"
+        return left_out("archive", detail, _WITH_ARCHIVE)
     try:
         _compare_sum(directory / archive.name)
         with ports.start_program(directory / archive.name, archive) as program:
@@ -457,21 +466,21 @@ def _compare_sum(file: Path) -> None:
 
 
 def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitCheck:
-    """Judge whether a program that starts fits what is in the store."""
-    found = f"etcd-dr {program.version} runs on this machine"
+    """Check that the etcd-dr release in the kit can restore the newest verified snapshot."""
+    summary = f"etcd-dr {program.version} runs on this machine"
     if newest is None:
-        return passed("archive", found)
-    ours = EtcdVersion.parse(program.version)
-    theirs = EtcdVersion.parse(newest.summary.tool_version)
-    if ours is not None and theirs is not None and ours < theirs:
-        what = f"the archive contains etcd-dr {ours}, which may not fully support snapshots taken by etcd-dr {theirs}"
-        return warned("archive", what, _WITH_ARCHIVE)
+        return passed("archive", summary)
+    kit_version = EtcdVersion.parse(program.version)
+    writer_version = EtcdVersion.parse(newest.summary.tool_version)
+    if kit_version is not None and writer_version is not None and kit_version < writer_version:
+        detail = f"the archive contains etcd-dr {kit_version}, which may not fully support snapshots taken by etcd-dr {writer_version}"
+        return warned("archive", detail, _WITH_ARCHIVE)
     server = EtcdVersion.parse(newest.summary.etcd_version or "")
     try:
         tool = program.restorer.version_for(server)
     except EtcdDrError as error:
-        return warned("archive", f"{found}, but cannot restore a snapshot: {error.message}", _WITH_ARCHIVE)
-    return passed("archive", f"{found} and can restore {f'etcd {server}' if server else 'the snapshot'} with {tool}")
+        return warned("archive", f"{summary}, but cannot restore a snapshot: {error.message}", _WITH_ARCHIVE)
+    return passed("archive", f"{summary} and can restore {f'etcd {server}' if server else 'the snapshot'} with {tool}")
 
 
 def _node_checks(ports: KitPorts) -> Iterator[KitCheck]:

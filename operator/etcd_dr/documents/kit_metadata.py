@@ -1,0 +1,49 @@
+"""The kit.json file of a break-glass kit."""
+
+from __future__ import annotations
+
+from typing import Literal, Self
+
+from etcd_dr.documents.base import JsonDocument
+from etcd_dr.domain.readiness.kit import KitArchive, KitFacts
+
+
+class KitArchiveDocument(JsonDocument):
+    """The etcd-dr release archive that is included in a kit."""
+
+    name: str
+    unpacked_bytes: int
+
+    @classmethod
+    def of(cls, archive: KitArchive) -> Self:
+        return cls(name=archive.name, unpacked_bytes=archive.unpacked_bytes)
+
+
+class KitMetadataDocument(JsonDocument):
+    """The contents of kit.json, which describes the cluster at the time the kit was created."""
+
+    version: Literal[1] = 1
+    cluster: str
+    store: str
+    made_at: str
+    """An ISO 8601 timestamp. Unlike timestamps in command output, it has a numeric UTC offset instead of `Z`."""
+    tool_version: str
+    server_version: str | None
+    snapshot_id: str | None
+    recipients: tuple[str, ...]
+    peer_urls: list[str]
+    archive: KitArchiveDocument | None
+
+    @classmethod
+    def of(cls, kit: KitFacts) -> Self:
+        return cls(
+            cluster=kit.cluster,
+            store=kit.store_url,
+            made_at=kit.made_at.isoformat(),
+            tool_version=kit.tool_version,
+            server_version=kit.server_version,
+            snapshot_id=kit.snapshot_id,
+            recipients=kit.recipients,
+            peer_urls=[url for member in kit.topology for url in member.peer_urls],
+            archive=KitArchiveDocument.of(kit.archive) if kit.archive is not None else None,
+        )
