@@ -1,17 +1,23 @@
-"""The folder of one cluster in a store, and the small records in it: every one is written, read and judged here.
+"""Reads, writes and authenticates the records that are stored under one cluster's prefix.
 
-- What decides about restoring, removing or doing something is signed where we have a key: manifests, proofs, pins, the
-  marker, decisions, removal lines, plans and journals. A lock and a claim decide none of it: who forges one holds up
-  work, as who deletes things does.
-- A record is vouched for by its own signature; by a signed manifest that names it, so a long list needs few signatures
-  checked; or by somebody who looked at it later (`vouched.json`). Only the first two let a manifest name others in
-  turn: whoever signs a snapshot after a look has seen that one, and not what it names.
-- What cannot change is remembered with its verdict (`RecordCache`). That somebody vouches for it later, or not any more, is not.
-- A manifest names the signed snapshots before it that no other names yet. They are in `newest.json`: read when a
-  snapshot is committed, and written once its manifest stands. It is read again right before, so that of two writers at
-  once none is lost.
-- Only what our own key or a trusted one signed is named: our signature would vouch for a stranger's snapshot otherwise.
-- A snapshot is never lost for `newest.json`. Where it cannot be written, the snapshot may vanish unseen, and an event says so.
+If a signing key is configured, every record that can trigger a restore, a deletion or another action is signed:
+manifests, verification results, pins, the cluster marker, slot decisions, removal records, plans and journals. Locks
+and slot claims are unsigned, because forging them only delays work, as deleting objects would.
+
+A record is trusted in any of these cases:
+
+1. It has a trusted signature.
+2. A signed manifest references its digest. This saves most signature checks in a large catalog.
+3. A trusted signer reviewed it later and stored an attestation (`vouched.json`). This trust does not extend to the
+   snapshots that the record references, because the signer did not review them.
+
+`RecordCache` caches immutable records with their signature status. Attestations can be added or removed, so they are
+applied again on every read.
+
+Each manifest references the earlier signed snapshots that no other manifest references yet. `newest.json` lists those
+snapshots. It is updated after the manifest is stored, and reread just before the update to preserve the entry of a
+concurrent writer. It lists only snapshots signed by the local key or a trusted key, because a reference confers trust.
+If the update fails, the snapshot is kept and a warning is logged, but its later loss may go undetected.
 """
 
 from __future__ import annotations
@@ -22,21 +28,19 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
+
+from pydantic import BaseModel
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import Record, StoredRecord, canonical_json, parse_record
 from etcd_dr.domain.signatures import NOT_ASKED, SignedRecord, Standing, Vouching
 from etcd_dr.domain.snapshots.catalogue import Attestation, NewestSnapshots
+from etcd_dr.domain.snapshots.index import CatalogueIndex, IndexHead
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot, Manifest
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, ObjectExists, ObjectMissing, StoreError, StoreUnreachable
 from etcd_dr.ports.context import Context, Level
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
-
-if TYPE_CHECKING:
-    from pydantic import BaseModel
-
-    from etcd_dr.domain.snapshots.index import CatalogueIndex, IndexHead
 
 _PARALLEL_READS = 8
 _AT_ONCE_SECONDS = 0.001
@@ -48,26 +52,25 @@ Answer = TypeVar("Answer")
 
 
 class IndexMemory:
-    """What a process knows of a catalogue's index (workflows/snapshots/index.py); changed with its `lock` held.
-
-    `known` None: it was not asked for yet. `head` is that of the stored one; None: it was made here. `unstored`: how many entries the stored one lacks. `left_out`: the listings
-    that were read for it, and of which it can have no entry.
-    """
+    """The in-memory state of the catalog index (see `workflows/snapshots/index.py`). Hold `lock` to modify it."""
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.known: CatalogueIndex | None = None
+        """The index, or None if it has not been loaded yet."""
         self.head: ReadRecord[IndexHead] | None = None
+        """The header of the stored index, or None if this process built the current index."""
         self.unstored = 0
+        """The number of entries that have not been written to the store."""
         self.left_out: set[str] = set()
+        """The listing digests of the folders that were read but cannot be indexed."""
 
 
 class RecordCache:
-    """Remembers what was read and judged by name, size and time of change; oldest go first. Safe from any thread.
+    """A thread-safe FIFO cache of records, keyed by object name, size and modification time.
 
-    `signed` are the snapshots that were seen and vouched for, by id, with digest and key; `removed` those that a signer
-    says to have removed. So a process that goes on reading one store knows what was there, whatever the store says
-    later. `has_changed_snapshots`: it wrote a record of one.
+    The cache also tracks the signed snapshots that this process has seen, so that a long-running process detects their
+    loss even if every reference to them is deleted from the store.
     """
 
     def __init__(self, most: int = _CACHED_RECORDS) -> None:
@@ -75,9 +78,12 @@ class RecordCache:
         self._mutex = threading.Lock()
         self._records: OrderedDict[StoreEntry, object] = OrderedDict()
         self.signed: dict[str, tuple[str, str]] = {}
+        """The manifest digest and signing key of each trusted snapshot, by snapshot ID."""
         self.removed: set[str] = set()
+        """The IDs of the snapshots that have a signed removal record."""
         self.index = IndexMemory()
         self.has_changed_snapshots = False
+        """Whether this process has written a snapshot record or a removal record."""
 
     def get(self, stored: StoreEntry) -> object | None:
         with self._mutex:
@@ -92,10 +98,10 @@ class RecordCache:
 
 @dataclass(frozen=True, slots=True)
 class Archive:
-    """Where the snapshots of one cluster are kept, and all that belongs to them.
+    """The snapshots and related records of one cluster in an object store.
 
-    `store` and `layout` are for what is no record: data, listings, deletions. `cache` remembers for as long as the
-    archive is used.
+    Use the methods of this class to read and write records. Use `store` and `layout` directly for snapshot data,
+    listings and deletions.
     """
 
     store: ObjectStore
@@ -108,24 +114,24 @@ class Archive:
         return self.layout.cluster
 
     def with_context(self, context: Context) -> Archive:
-        """Return it for work that goes on in another context, as one that can be stopped by itself."""
+        """Return a copy that shares the cache but uses another context, for example to allow separate cancellation."""
         return replace(self, context=context)
 
     def size_of(self, key: str) -> int | None:
-        """Return the size of an object; None: it is not there. Raises StoreError."""
+        """Return an object's size in bytes, or None if it does not exist. Raises StoreError."""
         try:
             return self.store.head(key).size_bytes
         except ObjectMissing:
             return None
 
     def read(self, kind: type[Record], key: str, *, limit_bytes: int = MAX_MANIFEST_BYTES) -> ReadRecord[Record]:
-        """Return the record of this kind at a key. Raises ObjectMissing and other StoreErrors."""
+        """Read the record at `key`. Raises ObjectMissing or another StoreError."""
         return ReadRecord(self, kind, key, self.store.get(key, limit_bytes=limit_bytes))
 
     def write(self, key: str, record: StoredRecord | BaseModel, *, if_absent: bool = False) -> SignedRecord:
-        """Write a record with our signature, where we have a key, and return it as it is stored.
+        """Sign a record if a signing key is configured, write it, and return its stored form.
 
-        Raises StoreError, ObjectExists, and what signing raises.
+        Raises ObjectExists or another StoreError. Signing errors are propagated.
         """
         signed = self.store.signatures.sign(canonical_json(record), place=self.layout.place(key))
         self.store.put(key, signed, if_absent=if_absent)
@@ -135,29 +141,34 @@ class Archive:
     def write_once(
         self, key: str, record: StoredRecord | BaseModel, *, limit_bytes: int = MAX_MANIFEST_BYTES
     ) -> SignedRecord:
-        """Write a record that never changes. Where it is there already, by an answer that was lost or another process
-        that finished our work, that is success; where that process signs nothing, our signature is added. Raises
-        ObjectExists for another one in its place, and as `write`."""
+        """Write an immutable record idempotently.
+
+        An identical record may already exist after a lost response, or because another process completed the work. If
+        that record lacks a known signature, it is signed with the local key. Raises ObjectExists if a different record
+        exists, in addition to the errors of `write`.
+        """
         try:
             return self.write(key, record, if_absent=True)
         except ObjectExists:
-            there = SignedRecord.of(self.store.get(key, limit_bytes=limit_bytes))
-            if there.body != canonical_json(record):
+            existing = SignedRecord.of(self.store.get(key, limit_bytes=limit_bytes))
+            if existing.body != canonical_json(record):
                 raise
         signatures = self.store.signatures
-        if signatures.own_key and not signatures.known_key(there, place=self.layout.place(key)):
+        if signatures.own_key and not signatures.known_key(existing, place=self.layout.place(key)):
             return self.write(key, record)
-        return there
+        return existing
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
-        """Record an event of this cluster."""
+        """Log an event that includes the cluster name."""
         self.context.events.emit(event, level=level, cluster=self.cluster, **fields)
 
 
 class ReadRecord(Generic[Record]):
-    """A record as it was read: parsed when it is asked for what it says, and what is left of its bytes once it was judged.
+    """A record from the store that is parsed and authenticated on demand.
 
-    `digest` is that of what is signed, as later manifests name it; `whole` that of the object, as an attestation names it.
+    The raw bytes are released when the signature of a parsed record is checked. `digest` covers the signed body and is
+    the value that later manifests reference. `object_digest` covers the entire object and is the value that
+    attestations reference.
     """
 
     __slots__ = ("_archive", "_kind", "_record", "_unjudged", "_vouching", "digest", "key", "whole")
@@ -173,45 +184,51 @@ class ReadRecord(Generic[Record]):
 
     @property
     def record(self) -> Record:
-        """Raises ManifestInvalid, and its subclass for a newer version."""
+        """The parsed record. Raises ManifestInvalid, or ManifestVersionUnknown for a newer format."""
         if self._record is None:
             self._record = parse_record(self._kind, self.signed.body, subject=self._archive.store.url(self.key))
         return self._record
 
     @property
     def signed(self) -> SignedRecord:
-        """The record with its signature; there until it was judged."""
+        """The raw body and signature, which are available only before the signature check."""
         if self._unjudged is None:
             raise AssertionError("cannot access the raw record after signature verification")
         return self._unjudged[0]
 
     @property
     def known_key(self) -> str:
-        """The public key that signed it, where that is our own or a trusted one, else empty (`Signatures.known_key`);
-        as `signed`."""
+        """The signer's public key if it is the local key or a trusted key, and otherwise an empty string.
+
+        This property is available only before the signature check.
+        """
         archive = self._archive
         return archive.store.signatures.known_key(self.signed, place=archive.layout.place(self.key))
 
     @property
     def vouching(self) -> Vouching:
-        """Who vouches for it by a signature of its own."""
+        """The result of the signature check, without considering attestations."""
         return self.judge()
 
     def judge(self, named: Mapping[str, str] = _NONE_NAMED) -> Vouching:
-        """Return who vouches for it by a signature. `named` are the digests that signed manifests name, with the keys
-        that had signed what has them."""
+        """Check the record's signature and cache the result.
+
+        `referenced_keys` maps each digest that a signed manifest references to the key that signed the referenced
+        record. If that key is trusted, the cryptographic check is skipped.
+        """
         signatures = self._archive.store.signatures
-        unjudged = self._unjudged  # another thread may let go of it meanwhile
-        if unjudged is None:
-            if not self._vouching.is_enough and (key := named.get(self.digest)):  # named since it was judged
+        raw = self._unjudged  # Another thread may clear the attribute.
+        if raw is None:
+            # A newer manifest may have referenced this record since the first check.
+            if not self._vouching.is_enough and (key := named.get(self.digest)):
                 self._vouching = signatures.trusts(key) or self._vouching
             return self._vouching
         if signatures.are_asked_for:
-            signed, stored = unjudged
+            signed, stored = raw
             self.digest = signed.digest
             key = named.get(self.digest, "")
-            place = self._archive.layout.place(self.key)
-            self._vouching = signatures.trusts(key) or signatures.judge(signed, place=place)
+            signing_path = self._archive.layout.place(self.key)
+            self._vouching = signatures.trusts(key) or signatures.judge(signed, place=signing_path)
             if not self._vouching.is_enough:
                 self.whole = hashlib.sha256(stored).hexdigest()
         if self._record is not None:
@@ -221,23 +238,23 @@ class ReadRecord(Generic[Record]):
 
 @dataclass(frozen=True, slots=True)
 class Attested:
-    """The records of one snapshot for which a trusted signer vouches who looked at it later."""
+    """An attestation of one snapshot's records that has a valid signature from a trusted signer."""
 
     attestation: Attestation
     by: Vouching
     folder: str
 
     def vouching_of(self, read: ReadRecord[Any]) -> Vouching:
-        """Return who vouches for a record of this folder: its own signature, where that is enough."""
-        own = read.vouching
+        """Return the attestation's signature check if it covers the record, and otherwise the record's own check."""
+        record_signature = read.vouching
         digest = self.attestation.objects.get(read.key.removeprefix(self.folder))
-        return self.by if digest is not None and digest.hex == read.whole else own
+        return self.by if digest is not None and digest.hex == read.whole else record_signature
 
 
 class ParallelReader:
-    """Reads many small things of a store; used from several threads. `has_waited`: an answer took its time.
+    """A thread-safe reader for many small objects that switches to parallel requests if the store is slow.
 
-    A store that let as many reads time out as there are threads is not asked again.
+    After `_PARALLEL_READS` consecutive requests fail to reach the store, further requests fail immediately.
     """
 
     def __init__(self, store: ObjectStore) -> None:
@@ -246,78 +263,86 @@ class ParallelReader:
         self._unreached = 0
 
     def beginning(self, key: str, *, most_bytes: int) -> bytes:
-        """Return the first bytes of an object, whatever its size. Raises StoreError."""
+        """Read the start of an object, as `read_object_start` does. Raises StoreError."""
         return self.ask(key, lambda: read_beginning(self.store, key, most_bytes=most_bytes))
 
     def ask(self, key: str, read: Callable[[], Answer]) -> Answer:
-        """Return what `read` gets from the store."""
+        """Call `read` and track its latency and failures. Raises StoreUnreachable if the store stopped responding."""
         if self._unreached >= _PARALLEL_READS:
             raise StoreUnreachable(
                 "the request was skipped because the store stopped responding", subject=self.store.url(key)
             )
-        asked_at = time.monotonic()
+        started_at = time.monotonic()
         try:
-            answer = read()
+            result = read()
         except StoreUnreachable:
             self._unreached += 1
             raise
         finally:
-            self.has_waited |= time.monotonic() - asked_at > _AT_ONCE_SECONDS
+            self.has_waited |= time.monotonic() - started_at > _AT_ONCE_SECONDS
         self._unreached = 0
-        return answer
+        return result
 
     def each(self, read: Callable[[Asked], Answer], waiting: list[Asked]) -> list[Answer]:
-        """Read one after the other while the store answers at once: threads that hardly wait get into each other's way."""
-        answers = []
-        for done, asked in enumerate(waiting, start=1):
-            answers.append(read(asked))
+        """Apply `read` to all items and return the results in order.
+
+        Reads are sequential until a request is slow, because threads only add contention if the store is fast.
+        """
+        results = []
+        for done, item in enumerate(waiting, start=1):
+            results.append(read(item))
             if self.has_waited and len(waiting) - done > 1:
-                return [*answers, *_in_parallel(read, waiting[done:])]
-        return answers
+                return [*results, *_in_parallel(read, waiting[done:])]
+        return results
 
 
 class RecordReader(ParallelReader):
-    """Reads many records of an archive, each once."""
+    """A parallel reader that caches the immutable records of an archive."""
 
     def __init__(self, archive: Archive) -> None:
         super().__init__(archive.store)
         self.archive = archive
 
     def read(self, stored: StoreEntry, kind: type[Record], *, can_change: bool = False) -> ReadRecord[Record]:
-        """Return a record that is not judged yet, or that was read before. Raises StoreError, ManifestInvalid."""
+        """Return the parsed record for a listed object, from the cache if possible.
+
+        This method does not check the signature. Raises StoreError or ManifestInvalid.
+        """
         cache = self.archive.cache
-        known = cache.get(stored) if not can_change else None
-        if isinstance(known, ReadRecord) and isinstance(known.record, kind):
-            return known
-        read = self.find(kind, stored.key)
-        _ = read.record
+        cached = cache.get(stored) if not can_change else None
+        if isinstance(cached, ReadRecord) and isinstance(cached.record, kind):
+            return cached
+        loaded = self.find(kind, stored.key)
+        _ = loaded.record
         if not can_change:
-            cache.put(stored, read)
-        return read
+            cache.put(stored, loaded)
+        return loaded
 
     def find(self, kind: type[Record], key: str) -> ReadRecord[Record]:
-        """Return a record that was not listed, as `Archive.read`."""
+        """Read a record by key, bypassing the cache."""
         return self.ask(key, lambda: self.archive.read(kind, key))
 
     def attested(self, stored: StoreEntry | None) -> Attested | None:
-        """Return what a trusted signer vouched for later; None: nobody did, or nobody is asked to. One that cannot be
-        read counts for nothing, and hides no snapshot that is signed itself: anybody could have put it there. Raises
-        StoreUnreachable."""
+        """Return the attestation, or None if it is absent or untrusted, or if signatures are not checked.
+
+        An unreadable attestation is ignored. Anyone with write access could have stored it, so it must not hide a
+        signed snapshot. Raises StoreUnreachable.
+        """
         if stored is None or not self.store.signatures.are_asked_for:
             return None
         try:
-            read = self.read(stored, Attestation)
+            loaded = self.read(stored, Attestation)
         except StoreUnreachable:
             raise
         except (StoreError, ManifestInvalid):
             return None
-        if read.vouching.standing is not Standing.SIGNED:
+        if loaded.vouching.standing is not Standing.SIGNED:
             return None
-        return Attested(read.record, replace(read.vouching, is_later=True), stored.key.rpartition("/")[0] + "/")
+        return Attested(loaded.record, replace(loaded.vouching, is_later=True), stored.key.rpartition("/")[0] + "/")
 
 
 def read_beginning(store: ObjectStore, key: str, *, most_bytes: int) -> bytes:
-    """Return the first bytes of an object, at least as far as its first line goes, unless that is longer. Raises StoreError."""
+    """Read an object until its first line is complete or `max_bytes` is reached. Raises StoreError."""
     head = b""
     with store.read(key) as chunks:
         for chunk in chunks:
@@ -327,28 +352,31 @@ def read_beginning(store: ObjectStore, key: str, *, most_bytes: int) -> bytes:
     return head
 
 
-def _in_parallel(read: Callable[[Asked], Answer], waiting: Iterable[Asked]) -> list[Answer]:
-    from concurrent import futures  # noqa: PLC0415 - with logging, which a store that answers at once does not wait for
+def _in_parallel(read: Callable[[Asked], Answer], items: Iterable[Asked]) -> list[Answer]:
+    from concurrent import futures  # noqa: PLC0415 - loads logging, which a local listing does not need
 
     with futures.ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="catalogue") as pool:
-        return list(pool.map(read, waiting))
+        return list(pool.map(read, items))
 
 
 def _read_newest(archive: Archive) -> NewestSnapshots:
-    """Return `newest.json`, with nothing in it where there is none of a signer that we know. Raises StoreUnreachable."""
+    """Read `newest.json`. Return an empty record if it is missing, invalid or signed by an unknown key.
+
+    Raises StoreUnreachable.
+    """
     try:
-        found = archive.read(NewestSnapshots, archive.layout.newest)
-        if found.known_key:
-            return found.record
+        loaded = archive.read(NewestSnapshots, archive.layout.newest)
+        if loaded.known_key:
+            return loaded.record
     except StoreUnreachable:
         raise
-    except (StoreError, ManifestInvalid):  # too large, say: anybody could have put it there
+    except (StoreError, ManifestInvalid):  # Anyone with write access could have stored an invalid object.
         pass
     return NewestSnapshots(cluster=archive.cluster, snapshots=())
 
 
 def unnamed_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
-    """Return the signed snapshots that no manifest names yet; none where the store does not tell."""
+    """Return the signed snapshots that no manifest references yet, or an empty tuple if the store fails."""
     try:
         return _read_newest(archive).snapshots
     except StoreError:
@@ -356,15 +384,15 @@ def unnamed_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
 
 
 def name_snapshot(archive: Archive, manifest: Manifest, signed: SignedRecord) -> None:
-    """Note a snapshot in `newest.json`, now that its manifest is stored like this, and let go of those that it names."""
+    """Add a committed snapshot to `newest.json`, and remove the entries that its manifest references."""
     signatures = archive.store.signatures
     layout = archive.layout
-    place = layout.place(layout.manifest(manifest.snapshot_id))
-    if not signatures.own_key or not (key := signatures.known_key(signed, place=place)):
+    signing_path = layout.place(layout.manifest(manifest.snapshot_id))
+    if not signatures.own_key or not (key := signatures.known_key(signed, place=signing_path)):
         return
-    itself = EarlierSnapshot(id=manifest.id, digest=signed.digest, signed_by=key)
+    reference = EarlierSnapshot(id=manifest.id, digest=signed.digest, signed_by=key)
     try:
-        archive.write(layout.newest, _read_newest(archive).followed_by(itself, manifest.previous))
+        archive.write(layout.newest, _read_newest(archive).followed_by(reference, manifest.previous))
     except EtcdDrError as error:
         archive.emit(
             "snapshot.not_named",

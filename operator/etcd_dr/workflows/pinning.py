@@ -19,10 +19,11 @@ def connect_to_member(connector: EtcdConnector, endpoint: str, member_id: int) -
 
 
 def pin_by_name(connection: EtcdMember, name: str, *, deadline: float) -> int | None:
-    """Pin a connection to the member with this name in a recovery plan, and return the member's ID.
+    """Pin a connection to the member that a recovery plan refers to by `name`, and return the member's ID.
 
-    A plan stores no IDs, because a restore changes them. It appends the ID only to a name that two members share. Returns
-    None without pinning if the name is not in the member list, or if the endpoint is a learner, which serves no list.
+    Plans identify members by name because a restore changes their IDs. The ID is appended only if two members share a
+    name. Returns None without pinning if the name matches no single member, or if the endpoint is a learner, which does
+    not serve the member list.
     """
     try:
         members = connection.member_list(linearizable=False, deadline=deadline).members

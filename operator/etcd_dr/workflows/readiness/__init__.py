@@ -1,1 +1,1 @@
-"""What a verdict, a report and a kit rest on, gathered from the store and the nodes."""
+"""Workflows that collect the data for readiness checks, monthly reports and break-glass kits."""

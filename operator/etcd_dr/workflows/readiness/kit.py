@@ -473,7 +473,10 @@ def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitChec
     kit_version = EtcdVersion.parse(program.version)
     writer_version = EtcdVersion.parse(newest.summary.tool_version)
     if kit_version is not None and writer_version is not None and kit_version < writer_version:
-        detail = f"the archive contains etcd-dr {kit_version}, which may not fully support snapshots taken by etcd-dr {writer_version}"
+        detail = (
+            f"the archive contains etcd-dr {kit_version}, which may not fully support snapshots taken by "
+            f"etcd-dr {writer_version}"
+        )
         return warned("archive", detail, _WITH_ARCHIVE)
     server = EtcdVersion.parse(newest.summary.etcd_version or "")
     try:

@@ -1,9 +1,10 @@
-"""Read what a store tells of a month, and write a report with its signatures.
+"""Reads the data for a monthly report from the store, and writes the signed report files.
 
-- The store is only read, and of a large one no more than the month needs: one listing says what there is, and then records are read of
-  snapshots of that month, a few before and after it, and those that were drilled in it. So the tenth year costs what the first one did.
-- A gap may reach out of the month: more is read until a proven snapshot stands on both sides, or nothing is left.
-- Files appear whole, the page last: where it is, everything that it speaks of is there.
+The store is never modified. After one listing, records are read only for the snapshots that were taken or drilled in
+the month and for a few neighbors, so the number of reads does not grow with the store. A backup gap can extend beyond
+the month, so the range is widened until it has a verified snapshot on each side or no snapshots remain.
+
+Each file is written atomically. The report page is written last, so the files that it refers to already exist.
 """
 
 from __future__ import annotations
@@ -41,89 +42,104 @@ Entry = TypeVar("Entry")
 
 
 def read_month(archive: Archive, month: Month) -> MonthFacts:
-    """Return what the store tells of a month that has begun. Raises StoreError where it cannot be asked."""
+    """Read the data for a report on the current month or a past month. Raises StoreError."""
     now = archive.context.clock.now()
     marker, _ = look_at_marker(archive)
-    watched = read_ledger(archive)
-    lines = list_lines(archive)
-    neighbours = _NEIGHBOURS
+    ledger = read_ledger(archive)
+    removals = list_lines(archive)
+    neighbors = _NEIGHBOURS
     while True:
-        chosen = _Chosen(month, neighbours)
-        catalogue = read_catalogue(archive, choose=chosen)
-        near = chosen.around([each.taken_at for each in lines], lines)
-        removed = read_lines(archive, near)
-        proven = [s.taken_at for s in catalogue.snapshots if s.is_proven]
-        proven += [each.removed.taken_at for each in removed if was_proven(each)]
-        listed = ([folder.snapshot_id.taken_at for folder in chosen.committed], [each.taken_at for each in lines])
-        if all(chosen.is_enclosed(times, proven) for times in listed):
+        selector = _Chosen(month, neighbors)
+        catalogue = read_catalogue(archive, choose=selector)
+        removal_times = [removal.taken_at for removal in removals]
+        nearby = selector.around(removal_times, removals)
+        removed = read_lines(archive, nearby)
+
+        verified_times = [snapshot.taken_at for snapshot in catalogue.snapshots if snapshot.is_proven]
+        verified_times += [removal.removed.taken_at for removal in removed if was_proven(removal)]
+        snapshot_times = [folder.snapshot_id.taken_at for folder in selector.committed]
+        if selector.is_enclosed(snapshot_times, verified_times) and selector.is_enclosed(removal_times, verified_times):
             break
-        neighbours *= 10
+        neighbors *= 10
     return MonthFacts(
         month=month,
         now=now,
-        catalogue=replace(catalogue, unreadable=(*catalogue.unreadable, *_unreadable(near, removed))),
+        catalogue=replace(catalogue, unreadable=(*catalogue.unreadable, *_unreadable(nearby, removed))),
         removed=removed,
-        drills=tuple(_drills(archive, month, catalogue, chosen.committed)),
-        kept_at=tuple(folder.snapshot_id.taken_at for folder in chosen.committed),
-        lines_since=watched.looking_since if watched is not None else _lines_since(catalogue, lines),
+        drills=tuple(_drills(archive, month, catalogue, selector.committed)),
+        kept_at=tuple(folder.snapshot_id.taken_at for folder in selector.committed),
+        lines_since=ledger.looking_since if ledger is not None else _lines_since(catalogue, removals),
         watching_since=marker.created_at if marker is not None else None,
-        watched=watched,
-        changes=read_change_log(archive) if watched is None else None,
+        watched=ledger,
+        changes=read_change_log(archive) if ledger is None else None,
     )
 
 
-def _lines_since(catalogue: Catalogue, lines: Iterable[ListedLine]) -> datetime | None:
-    """Return since when each removal leaves a line; None: nothing shows that any does.
+def _lines_since(catalogue: Catalogue, removals: Iterable[ListedLine]) -> datetime | None:
+    """Return the earliest time at which deletions are known to have been recorded, or None if there is no evidence.
 
-    The first line shows it, and before it a manifest that names earlier snapshots: both began with the same release.
+    The evidence is a removal record or a manifest that references earlier snapshots, because one release introduced
+    both features.
     """
-    shown = [each.stored.modified_at for each in lines]
-    shown += [s.finished_at for s in catalogue.snapshots if s.summary.previous is not None]
-    return min(shown, default=None)
+    times = [removal.stored.modified_at for removal in removals]
+    times += [snapshot.finished_at for snapshot in catalogue.snapshots if snapshot.summary.previous is not None]
+    return min(times, default=None)
 
 
 @dataclass(slots=True)
 class _Chosen:
-    """Chooses what is read of a listing: the month with so many neighbours on both sides, and what was drilled in it or last before it."""
+    """Selects the snapshot folders to read for a monthly report.
+
+    The selection includes the month's snapshots, `neighbors` snapshots on each side, and the snapshots used by the
+    month's drills and by the last few earlier drills.
+    """
 
     month: Month
     neighbours: int
     committed: list[SnapshotFolder] = field(default_factory=list)
-    """All that there are."""
+    """All committed folders, including those that were not selected."""
 
     def __call__(self, committed: list[SnapshotFolder]) -> list[SnapshotFolder]:
         self.committed = committed
-        near = self.around([each.snapshot_id.taken_at for each in committed], committed)
+        nearby = self.around([folder.snapshot_id.taken_at for folder in committed], committed)
         drilled = [(name.at, folder.snapshot_id) for folder in committed for name, _ in _drills_of(folder)]
-        earlier = sorted((each for each in drilled if each[0] < self.month.begin), reverse=True)[:_EARLIER_DRILLS]
-        chosen = {folder.snapshot_id for folder in near} | {snapshot_id for _, snapshot_id in earlier}
+        earlier = sorted((drill for drill in drilled if drill[0] < self.month.begin), reverse=True)[:_EARLIER_DRILLS]
+        chosen = {folder.snapshot_id for folder in nearby} | {snapshot_id for _, snapshot_id in earlier}
         chosen |= {snapshot_id for at, snapshot_id in drilled if at in self.month}
         return [folder for folder in committed if folder.snapshot_id in chosen]
 
     def around(self, times: Sequence[datetime], entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return the entries of the month and their neighbours; both are in order of time."""
-        begin, end = self._place(times)
-        return entries[max(0, begin - self.neighbours) : end + self.neighbours]
+        """Return the month's entries and their neighbors.
+
+        `times` contains the entries' timestamps and must be sorted.
+        """
+        start, end = self._place(times)
+        return entries[max(0, start - self.neighbours) : end + self.neighbours]
 
     def is_enclosed(self, times: Sequence[datetime], proven: Iterable[datetime]) -> bool:
-        """Tell whether a proven snapshot is known on each side of the month, or nothing is left there that was not read."""
-        begin, end = self._place(times)
-        known = list(proven)
-        is_begun = begin <= self.neighbours or any(at < self.month.begin for at in known)
-        return is_begun and (len(times) - end <= self.neighbours or any(at >= self.month.end for at in known))
+        """Return whether each side of the month has either a verified snapshot or no more entries to read."""
+        start, end = self._place(times)
+        verified = list(proven)
+        covers_start = start <= self.neighbours or any(at < self.month.begin for at in verified)
+        if not covers_start:
+            return False
+        return len(times) - end <= self.neighbours or any(at >= self.month.end for at in verified)
 
     def _place(self, times: Sequence[datetime]) -> tuple[int, int]:
         return bisect_left(times, self.month.begin), bisect_left(times, self.month.end)
 
 
 def _drills_of(folder: SnapshotFolder) -> Iterator[tuple[ProofName, StoreEntry]]:
-    return (each for each in folder.proofs if each[0].level is ProofLevel.RESTORABLE)
+    return ((name, stored) for name, stored in folder.proofs if name.level is ProofLevel.RESTORABLE)
 
 
 def _drills(
     archive: Archive, month: Month, catalogue: Catalogue, folders: Iterable[SnapshotFolder]
 ) -> Iterator[tuple[str, Proof]]:
-    """Yield every drill of the month. A catalogue has the last one of each snapshot, and a report the one before it, too."""
+    """Yield the snapshot ID and result of every drill in the month.
+
+    The catalog contains only the latest drill of each snapshot, so earlier drills are read from the store.
+    """
     snapshots = {snapshot.id: snapshot for snapshot in catalogue.snapshots}
     for folder in folders:
         if (snapshot := snapshots.get(folder.snapshot_id)) is None:
@@ -131,31 +147,35 @@ def _drills(
         for name, stored in _drills_of(folder):
             if name.at not in month:
                 continue
-            known = [p for p in snapshot.proofs if p.level is name.level and time_text(p.at) == time_text(name.at)]
-            found = known or _read_drill(archive, stored, snapshot)
-            yield from ((str(snapshot.id), proof) for proof in found)
+            cataloged = [
+                verification
+                for verification in snapshot.proofs
+                if verification.level is name.level and time_text(verification.at) == time_text(name.at)
+            ]
+            drills = cataloged or _read_drill(archive, stored, snapshot)
+            yield from ((str(snapshot.id), drill) for drill in drills)
 
 
 def _read_drill(archive: Archive, stored: StoreEntry, snapshot: Snapshot) -> list[Proof]:
-    """Return the drill of an object; none where it is gone or damaged, or claims what nobody vouches for."""
+    """Return a list with the stored drill result, or an empty list if it is missing, invalid or an untrusted pass."""
     with suppress(ObjectMissing, ManifestInvalid):
-        read = archive.read(Proof, stored.key)
-        proof = read.record
-        is_vouched_for = read.vouching.is_enough
-        if proof.level is ProofLevel.RESTORABLE and (
-            not proof.passed or (is_vouched_for and proof.is_about(snapshot.manifest))
+        loaded = archive.read(Proof, stored.key)
+        drill = loaded.record
+        is_trusted = loaded.vouching.is_enough
+        if drill.level is ProofLevel.RESTORABLE and (
+            not drill.passed or (is_trusted and drill.is_about(snapshot.manifest))
         ):
-            return [proof]
+            return [drill]
     return []
 
 
-def _unreadable(listed: Iterable[ListedLine], read: Iterable[RemovalLine]) -> Iterator[UnreadableEntry]:
-    """Yield what is called like a line and is none."""
-    known = {each.removed.id for each in read}
-    for each in listed:
-        if str(each.snapshot_id) not in known:
+def _unreadable(listed: Iterable[ListedLine], readable: Iterable[RemovalLine]) -> Iterator[UnreadableEntry]:
+    """Yield an entry for each removal record that was listed but could not be read."""
+    readable_ids = {removal.removed.id for removal in readable}
+    for removal in listed:
+        if str(removal.snapshot_id) not in readable_ids:
             yield UnreadableEntry(
-                str(each.snapshot_id), ManifestInvalid.code, "cannot read the snapshot's deletion record"
+                str(removal.snapshot_id), ManifestInvalid.code, "cannot read the snapshot's deletion record"
             )
 
 
@@ -168,28 +188,30 @@ def write_report(
     sink: FileSink,
     overwrite: bool,
 ) -> tuple[Path, ...]:
-    """Write the files of one report, `name` with each ending of `bodies`, and beside each its signature; return them.
+    """Write the files of a report and their detached signatures, and return the paths.
 
-    `signatures` None: there is no key. Raises FileExists where one of them is there and `overwrite` is not asked for, before anything is
-    written; LocalStorageFull, FileUnreadable, and what signing raises.
+    `bodies` maps each file suffix to its content. If `signatures` is None, the files are not signed.
+
+    Raises FileExists before writing anything if a file exists and `overwrite` is not set. Also raises LocalStorageFull,
+    FileUnreadable or a signing error.
     """
-    files = {f"{name}{ending}": body for ending, body in bodies.items()}
+    files = {f"{name}{suffix}": body for suffix, body in bodies.items()}
     if signatures is not None:
         signed = {f"{file}.sig": signatures.sign_file(body, purpose=PURPOSE).encode() for file, body in files.items()}
         files = signed | files
-    pages = [f"{name}{ending}" for ending in reversed(tuple(bodies))]
-    there = [file for file in (*pages, *(f"{page}.sig" for page in pages)) if (directory / file).exists()]
-    if there and not overwrite:
+    pages = [f"{name}{suffix}" for suffix in reversed(tuple(bodies))]
+    existing = [file for file in (*pages, *(f"{page}.sig" for page in pages)) if (directory / file).exists()]
+    if existing and not overwrite:
         raise FileExists(
             "the report file already exists",
-            subject=str(directory / there[0]),
+            subject=str(directory / existing[0]),
             next_step="To replace the report, add --overwrite. To keep both reports, specify another directory with "
             "--to.",
         )
     for file, body in files.items():
         with whole_file(sink, directory / file, overwrite=overwrite) as part:
             part.write(body)
-    for file in there:  # the signature of a report that is not there any more
+    for file in existing:  # Delete stale signatures of the replaced report.
         if file not in files:
             (directory / file).unlink()
     return tuple(directory / file for file in files)

@@ -1,7 +1,7 @@
-"""By which terms a cluster's snapshots, drills and objectives are judged: what its configuration says, and what follows from it.
+"""Derives the settings for evaluating a cluster's snapshots, drills and objectives from its configuration and store.
 
-Every command and the operator ask here, so that they agree; the judgement itself is domain/snapshots/judgement.py and
-domain/readiness/objectives.py.
+The commands and the operator share these functions so that their results agree. The evaluation itself is in
+`domain/snapshots/evaluation.py` and `domain/readiness/objectives.py`.
 """
 
 from __future__ import annotations
@@ -28,27 +28,27 @@ from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
 from etcd_dr.workflows.watched.store import read_ledger
 
-_MISSED_READINGS = 4  # after so many readings of the store that did not come, the last one says nothing about now
-_SOONEST = timedelta(minutes=2)  # a reading takes its time, however often one is asked for
+_MISSED_READINGS = 4  # The catalog is considered stale after this many missed refreshes.
+_SOONEST = timedelta(minutes=2)  # Allows time for a refresh to finish, even if the interval is short.
 _UNKNOWN_POLICY = RetentionPolicy(keep_last=1)
 
 
 def drill_schedule(target: Target, *, cluster: str) -> CronSchedule | None:
-    """Return when the operator drills; None: never by itself."""
-    said = target.drill
-    return None if said.cron is None else CronSchedule(said.cron, said.time_zone, f"{cluster}/drill")
+    """Return the operator's drill schedule, or None if drills are not scheduled."""
+    drill = target.drill
+    return None if drill.cron is None else CronSchedule(drill.cron, drill.time_zone, f"{cluster}/drill")
 
 
 def schedule_interval(target: Target, *, now: datetime) -> timedelta | None:
-    """Return the longest wait between two runs of the schedule, by which snapshots are judged; None: no schedule."""
+    """Return the longest time between two scheduled snapshots, or None if there is no schedule."""
     return target.schedule.of_cluster(target.name or "").longest_gap(now) if target.schedule is not None else None
 
 
 @dataclass(frozen=True, slots=True)
 class StoreReading:
-    """What one look at the store tells of a cluster, beside what its configuration asks for.
+    """A cluster's configuration and the state of its store at one point in time.
 
-    `ledger`: of another tool's files, where the cluster is watched. `changes` None: none are recorded, and none are asked for.
+    `ledger` is set only for external backups. `changes` is None if there is no change log and recording is disabled.
     """
 
     target: Target
@@ -61,13 +61,18 @@ class StoreReading:
 
     @property
     def interval(self) -> timedelta | None:
-        """How often a snapshot is due: by the schedule, else as often as the other tool has written so far; None: not known."""
-        said = schedule_interval(self.target, now=self.now)
-        return said if said is not None or self.target.watch is None else learned_interval(self.catalogue, self.ledger)
+        """The expected time between snapshots, or None if it is unknown.
+
+        For external backups without a schedule, the interval is estimated from past backups.
+        """
+        scheduled = schedule_interval(self.target, now=self.now)
+        if scheduled is not None or self.target.watch is None:
+            return scheduled
+        return learned_interval(self.catalogue, self.ledger)
 
     @property
     def next_start_at(self) -> datetime | None:
-        """When the next snapshot is due: by the schedule, else an interval of the other tool after its last one; None: not known."""
+        """The time when the next snapshot is due according to the schedule or the estimated interval, if known."""
         last = self.catalogue.last_taken_at(now=self.now)
         interval = self.interval
         if self.target.schedule is not None:
@@ -76,27 +81,30 @@ class StoreReading:
         return max(last + interval, self.now) if last is not None and interval is not None else None
 
     def objectives(self) -> ObjectivesReport:
-        """Return how the objectives stand from the store alone; only the operator knows of failed runs."""
+        """Evaluate the recovery objectives.
+
+        Failed attempts are not considered, because only the operator tracks them.
+        """
         target = self.target
         ledger = self.ledger
         gap = self.interval
         jitter = target.schedule.jitter if target.schedule is not None else timedelta(0)
         outlook = Outlook(self.next_start_at, gap + jitter if gap else None, is_watched=target.watch is not None)
-        begun_at = self.marker.created_at if self.marker is not None else None
+        created_at = self.marker.created_at if self.marker is not None else None
         return judge_objectives(
             self.catalogue,
             objectives_of(target),
             now=self.now,
             outlook=outlook,
             policy=removal_policy(target),
-            watching_since=ledger.looking_since if ledger is not None else begun_at,
+            watching_since=ledger.looking_since if ledger is not None else created_at,
             complete_since=ledger.complete_since if ledger is not None else None,
             changes=self.changes,
         )
 
 
 def read_store(target: Target, archive: Archive, *, with_recoveries: bool = False) -> StoreReading:
-    """Return what the store tells now. Raises StoreError."""
+    """Read a cluster's catalog, marker, ledger and change log. Raises StoreError."""
     catalogue = read_catalogue(archive, with_recoveries=with_recoveries)
     marker, failure = look_at_marker(archive)
     ledger = read_ledger(archive) if target.watch is not None else None
@@ -123,9 +131,9 @@ def lifecycle_problems(target: Target, archive: Archive, catalogue: Catalogue) -
 
 
 def drill_max_age(target: Target, *, now: datetime) -> timedelta | None:
-    """Return how old the last good drill may be; None: not configured.
+    """Return the maximum age of the last successful drill, or None if there is no limit.
 
-    A schedule of drills says it by itself: one may fail, two in a row may not.
+    If drills are scheduled, the default is twice the schedule's interval, which tolerates one failed drill.
     """
     schedule = drill_schedule(target, cluster=target.name or "")
     return target.drill.max_age or (2 * schedule.longest_gap(now) if schedule is not None else None)
@@ -134,7 +142,7 @@ def drill_max_age(target: Target, *, now: datetime) -> timedelta | None:
 def readiness_terms(
     target: Target, *, now: datetime, reading_interval: timedelta = timedelta(minutes=5)
 ) -> ReadinessTerms:
-    """Return the terms of one cluster. `reading_interval` is the time between two readings of its catalogue."""
+    """Return a cluster's readiness settings. `reading_interval` is the time between catalog refreshes."""
     return ReadinessTerms(
         platform=target.control_plane.platform if target.control_plane is not None else target.platform,
         drill_max_age=drill_max_age(target, now=now),
@@ -152,50 +160,56 @@ def readiness_terms(
 
 
 def recording_terms(target: Target) -> RecordingTerms:
-    """Return how changes are recorded between snapshots of this cluster."""
-    said = target.changes
-    return RecordingTerms(said.enabled, said.interval, said.keep, said.max_waiting_bytes)
+    changes = target.changes
+    return RecordingTerms(changes.enabled, changes.interval, changes.keep, changes.max_waiting_bytes)
 
 
 def may_record(target: Target) -> bool:
-    """Return whether changes could be recorded, and are not: etcd sends them, Talos' machine API does not."""
+    """Return whether change recording is disabled but could be enabled.
+
+    Recording requires direct access to etcd, because the Talos machine API does not stream changes.
+    """
     return not target.changes.enabled and target.watch is None and target.etcd is not None
 
 
 def stored_changes(target: Target, catalogue: Catalogue, archive: Archive, *, now: datetime) -> KnownChanges | None:
-    """Return what the store says of the log of changes; None: there is none, and none is asked for.
+    """Return the status of the change log, or None if there is no log and recording is disabled.
 
-    It is looked for whatever the configuration says: that of a laptop often has no word about recording. A log that cannot be listed is
-    said to be so, because snapshots are as good without it.
+    The log is listed even if recording is not configured, because a workstation's configuration often omits it. A
+    listing error is reported in the status instead of raised, because the snapshots remain usable.
     """
     if target.watch is not None:
         return None
     log = None
-    unread = None
+    listing_failure = None
     try:
         log = read_change_log(archive)
     except StoreError as error:
-        unread = Failure.of(error)
-    return known_changes(log, catalogue, recording_terms(target), seen_at=now, now=now, unread=unread)
+        listing_failure = Failure.of(error)
+    return known_changes(log, catalogue, recording_terms(target), seen_at=now, now=now, unread=listing_failure)
 
 
 def objectives_of(target: Target) -> Objectives:
-    """Return what a recovery of this cluster may cost."""
+    """Return the cluster's configured recovery objectives (RPO and RTO)."""
     return Objectives(**dict(target.objectives))
 
 
 def removal_policy(target: Target) -> RetentionPolicy:
-    """Return what may have been removed: by our own retention, or where another tool's backups are watched, all but the newest."""
+    """Return the policy that determines which snapshots may have been deleted.
+
+    The retention of external backups is unknown, so only the newest backup is assumed to be kept.
+    """
     return _UNKNOWN_POLICY if target.watch is not None else target.retention.policy
 
 
-def report_terms(target: Target, known: MonthFacts, *, is_described: bool) -> ReportTerms:
-    """Return by what a month is judged. `is_described`: the configuration is about this cluster.
+def report_terms(target: Target, facts: MonthFacts, *, is_described: bool) -> ReportTerms:
+    """Return the settings for a monthly report.
 
-    Of one that it does not describe nobody here knows what retention removes, so all but the newest snapshot may have been.
+    If the configuration does not describe this cluster (`is_configured` is false), its retention policy is unknown, and
+    only the newest snapshot is assumed to be kept.
     """
     thresholds = Thresholds().with_overrides(target.health.thresholds)
-    interval = StoreReading(target, known.now, known.catalogue, known.watched).interval
+    interval = StoreReading(target, facts.now, facts.catalogue, facts.watched).interval
     return ReportTerms(
         objectives=objectives_of(target),
         policy=removal_policy(target) if is_described else _UNKNOWN_POLICY,

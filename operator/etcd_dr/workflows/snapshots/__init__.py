@@ -1,1 +1,1 @@
-"""All that is done with snapshots. `take` and `verify` prove them, `catalogue` reads what there is, `retention` removes."""
+"""Workflows that take, verify, list and delete snapshots."""

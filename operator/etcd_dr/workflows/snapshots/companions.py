@@ -1,15 +1,11 @@
-"""Gather companions, keep them beside a snapshot, and bring them back: to a directory, or to the nodes.
+"""Collects, stores and extracts companion files, the control-plane files that are saved with a snapshot.
 
-- They are gathered before the snapshot is begun: a file that is required and missing costs nothing then.
-- They are stored before the manifest is written, which names them; without it they are swept like the data.
-- They hold private keys, so they are never stored in clear, unless the configuration allows it.
-- Files that are brought back are their owner's only (0600), whatever they were before, and nothing that exists is
-  overwritten. A name that would lead out of the directory never gets here: archives with such names are refused whole.
-- What a node has lost is judged by existence alone. A file that is there gives way only where it differs and a person
-  asked for it, and never a static pod's manifest: the kubelet would start it at once.
-- Keys for service accounts are one pair for all nodes, so the one that most nodes had counts: a snapshot may have been
-  taken when one of them was built anew already.
-- Where an authority differs, `all` means everything: certificates and kubeconfigs belong to it.
+- The files are collected before the snapshot starts, so that a missing required file causes an early failure.
+- They are stored before the manifest that lists them. If the manifest is never written, they are cleaned up together
+  with the snapshot data.
+- They contain private keys, so they must be encrypted unless the configuration allows otherwise.
+- Extracted files have mode 0600 and never overwrite existing files. An archive is rejected if any of its paths would
+  escape the destination directory.
 """
 
 from __future__ import annotations
@@ -45,26 +41,29 @@ from etcd_dr.ports.object_store import Decoder, Encoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.stream import StoredAnswer, read_back
 
-if TYPE_CHECKING:  # most snapshots are taken without a look at the nodes
+if TYPE_CHECKING:  # `snapshot save` must not load the node models unless it uses them.
     from etcd_dr.ports.control_plane import ControlPlane, Node
 
 ALL = "all"
 _MANIFESTS = "/manifests/"
-_LARGEST_ARCHIVE_BYTES = 256 << 20  # whatever a manifest says: this is held in memory
+_LARGEST_ARCHIVE_BYTES = 256 << 20  # The archive is held in memory, so the size in the manifest is not trusted.
 
 
 @dataclass(frozen=True, slots=True)
 class CompanionOrder:
-    """What is gathered for a snapshot."""
+    """The sources and settings for collecting a snapshot's companion files."""
 
     sources: Sequence[CompanionSource]
     settings: CompanionsSection = field(default_factory=CompanionsSection)
 
 
-def gather_companions(order: CompanionOrder, *, encoder: Encoder, context: Context) -> GatheredFiles:
-    """Return what the sources give. Raises ConfigError where it would be stored in clear, FileUnreadable for a
-    required file that is missing, Cancelled."""
-    settings = order.settings
+def gather_companions(request: CompanionOrder, *, encoder: Encoder, context: Context) -> GatheredFiles:
+    """Collect the companion files from all sources.
+
+    Raises ConfigError if they would be stored unencrypted without permission, FileUnreadable if a required file is
+    missing, or Cancelled.
+    """
+    settings = request.settings
     if not settings.allow_unencrypted and not any(stage.name == "age" for stage in encoder.stages):
         raise ConfigError(
             "companion files contain private keys and would be stored unencrypted",
@@ -75,11 +74,11 @@ def gather_companions(order: CompanionOrder, *, encoder: Encoder, context: Conte
         )
     files: list[CompanionFile] = []
     missing: list[MissingCompanion] = []
-    for source in order.sources:
-        left = CompanionLimits(
+    for source in request.sources:
+        remaining = CompanionLimits(
             settings.max_total_bytes - sum(len(file.body) for file in files), settings.max_files - len(files)
         )
-        gathered = source.gather(limits=left, cancellation=context.cancellation)
+        gathered = source.gather(limits=remaining, cancellation=context.cancellation)
         files += gathered.files
         missing += gathered.missing
     if missing and settings.required:
@@ -97,9 +96,9 @@ def gather_companions(order: CompanionOrder, *, encoder: Encoder, context: Conte
 def store_companions(
     archive: Archive, snapshot_id: SnapshotId, gathered: GatheredFiles, *, encoder: Encoder
 ) -> CompanionsFacts:
-    """Write the companions of a snapshot that is not committed yet, read them back, and return what to say of them.
+    """Upload and verify the companion files of an uncommitted snapshot, and return their metadata for the manifest.
 
-    Raises StoreError, Cancelled.
+    Raises StoreError or Cancelled.
     """
     plain = pack(gathered.files)
     pieces: list[bytes] = []
@@ -108,10 +107,10 @@ def store_companions(
     digest = _digest(stored)
     key = archive.layout.companions(snapshot_id)
     archive.store.put(key, stored, if_absent=True)
-    answer = read_back(archive, key, digest=digest, size_bytes=len(stored))
-    if answer.result is not ProofResult.PASSED:
+    check = read_back(archive, key, digest=digest, size_bytes=len(stored))
+    if check.result is not ProofResult.PASSED:
         raise StoreError(
-            f"failed to verify the uploaded companion files: {answer.detail}", subject=archive.store.url(key)
+            f"failed to verify the uploaded companion files: {check.detail}", subject=archive.store.url(key)
         )
     return CompanionsFacts(
         plain_digest=_digest(plain),
@@ -125,7 +124,7 @@ def store_companions(
 
 
 def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts) -> StoredAnswer:
-    """Return whether the stored companions are those that were written. Raises Cancelled."""
+    """Check the stored companion archive against its recorded size and digest. Raises Cancelled."""
     key = archive.layout.companions(snapshot_id)
     return read_back(archive, key, digest=facts.stored_digest, size_bytes=facts.stored_size_bytes)
 
@@ -133,9 +132,10 @@ def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: Companion
 def read_companions(
     archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts, *, decoder: Decoder
 ) -> tuple[CompanionFile, ...]:
-    """Return the files of a snapshot's companions, in order of name.
+    """Download and decode a snapshot's companion files, and return them sorted by name.
 
-    Raises SnapshotDamaged (other bytes, or an archive that is not ours), IdentityMissing, DecryptionFailed, StoreError.
+    Raises SnapshotDamaged if a checksum differs or the archive is invalid. Also raises IdentityMissing,
+    DecryptionFailed or StoreError.
     """
     key = archive.layout.companions(snapshot_id)
     subject = archive.store.url(key)
@@ -158,9 +158,9 @@ def _digest(body: bytes) -> Digest:
 
 
 def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink: FileSink) -> tuple[Path, ...]:
-    """Write the files below a new directory, each under the node it came from, and return their paths.
+    """Write the files to a new directory, with one subdirectory per node, and return their paths.
 
-    Raises as `check_new_directory`, LocalStorageFull, FileUnreadable.
+    Raises LocalStorageFull, FileUnreadable or an error from `check_new_directory`.
     """
     for file in files:
         parse_name(file.name)
@@ -179,97 +179,111 @@ def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink:
 def find_missing_companions(
     plane: ControlPlane, facts: CompanionsFacts | None, *, deadline: float
 ) -> Mapping[str, tuple[str, ...]]:
-    """Return the absolute paths that each node lacks, in order: what a plan proposes to put back.
+    """Return the absolute paths of the companion files that are missing from each node.
 
-    Nodes that lack nothing, and those that cannot be asked, are left out. `deadline` is seconds for each file.
+    Only the existence of each file is checked. Nodes that are unreachable or have all files are omitted. `deadline` is
+    the timeout for each file in seconds.
     """
     if facts is None:
         return {}
     largest = max((entry.size_bytes for entry in facts.files), default=0)
-    found = {}
+    missing_by_node = {}
     for node in plane.nodes:
         has_file = partial(_exists, node, limit_bytes=largest + (1 << 20), deadline=deadline)
         try:
-            lacks = missing_companions(facts, node=node.name, has_file=has_file)
+            missing_paths = missing_companions(facts, node=node.name, has_file=has_file)
         except NodeError:
             continue
-        if lacks:
-            found[node.name] = lacks
-    return found
+        if missing_paths:
+            missing_by_node[node.name] = missing_paths
+    return missing_by_node
 
 
 def _exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool:
     try:
         return node.read_file(path, limit_bytes=limit_bytes, deadline=deadline) is not None
     except NodeFault:
-        return True  # it cannot be read, or has grown: there it is all the same, and nothing is put in its place
+        return True  # The file is unreadable or too large, but it exists and must not be replaced.
 
 
 def choose_files(
-    plane: ControlPlane, files: Sequence[CompanionFile], asked: Sequence[str], *, deadline: float
+    plane: ControlPlane, files: Sequence[CompanionFile], requested: Sequence[str], *, deadline: float
 ) -> Mapping[str, Mapping[str, str]]:
-    """Return for each node which companions, by name, take the place of which of its files.
+    """Select the existing files to replace on each node, as a mapping of node to path to companion file name.
 
-    `asked` are absolute paths of files and directories, or `all`. Nodes that cannot be reached are left out. Raises
-    UsageError for a path of which there is no companion. `deadline` is seconds for each file.
+    `requested` contains absolute paths of files or directories, or `all`. A file is replaced only if it differs from
+    the saved copy. Static pod manifests are never replaced, because the kubelet would start the pods immediately.
+
+    Unreachable nodes are omitted. `deadline` is the timeout for each file in seconds. Raises UsageError if a requested
+    path matches no companion file.
     """
     paths = sorted({path for file in files if _MANIFESTS not in (path := parse_name(file.name)[1])})
-    for each in asked:
-        if each != ALL and not any(_is_below(path, each) for path in paths):
+    for root in requested:
+        if root != ALL and not any(_is_below(path, root) for path in paths):
             raise UsageError(
                 "no restorable companion file was found at this path in the snapshot",
-                subject=f"--put-back {each}",
+                subject=f"--put-back {root}",
                 next_step=hint(
                     "Static pod manifests must be restored manually, because the kubelet would start the pods "
                     "immediately. List the companion files:",
                     ShellCommand("etcd-dr snapshot show latest-verified"),
                 ),
             )
-    found = {}
+    replacements = {}
     for node in plane.nodes:
         try:
-            chosen = _choose(node, files, paths, asked, deadline=deadline)
+            chosen = _choose(node, files, paths, requested, deadline=deadline)
         except NodeError:
             continue
         if chosen:
-            found[node.name] = chosen
-    return found
+            replacements[node.name] = chosen
+    return replacements
 
 
-def _is_below(path: str, asked: str) -> bool:
-    return path == asked or path.startswith(f"{asked.rstrip('/')}/")
+def _is_below(path: str, root: str) -> bool:
+    return path == root or path.startswith(f"{root.rstrip('/')}/")
 
 
 def _choose(
-    node: Node, files: Sequence[CompanionFile], paths: Sequence[str], asked: Sequence[str], *, deadline: float
+    node: Node, files: Sequence[CompanionFile], paths: Sequence[str], requested: Sequence[str], *, deadline: float
 ) -> dict[str, str]:
-    own: dict[str, bytes] = {}
-    kept: dict[str, CompanionFile] = {}
+    current_contents: dict[str, bytes] = {}
+    saved_files: dict[str, CompanionFile] = {}
     for path in paths:
         file = _companion(files, node=node.name, path=path)
-        if file is None or not (ALL in asked or any(_is_below(path, each) for each in asked)):
+        if file is None or not (ALL in requested or any(_is_below(path, root) for root in requested)):
             continue
         body = node.read_file(path, limit_bytes=len(file.body) + (1 << 20), deadline=deadline)
         if body is not None and body != file.body:
-            own[path] = body
-            kept[path] = file
-    chosen = {path for path in kept if any(_is_below(path, each) for each in asked if each != ALL)}
-    if ALL in asked:
-        now = describe_files(node.name, own)
-        then = describe_files(node.name, {path: file.body for path, file in kept.items()})
-        trusted = {file.path: {*file.keys} for file in then.authorities}
-        if any(not trusted.get(file.path, {*file.keys}) & {*file.keys} for file in now.authorities):
-            return {path: file.name for path, file in kept.items()}
-        if not then.signing & now.accepted:
-            chosen |= {file.path for file in then.token_keys}
-    return {path: kept[path].name for path in sorted(chosen)}
+            current_contents[path] = body
+            saved_files[path] = file
+
+    chosen = {path for path in saved_files if any(_is_below(path, root) for root in requested if root != ALL)}
+    if ALL in requested:
+        current_keys = describe_files(node.name, current_contents)
+        saved_keys = describe_files(node.name, {path: file.body for path, file in saved_files.items()})
+        trusted = {file.path: {*file.keys} for file in saved_keys.authorities}
+        if any(not trusted.get(file.path, {*file.keys}) & {*file.keys} for file in current_keys.authorities):
+            # A certificate authority has changed, so the certificates and kubeconfigs must be replaced with it.
+            return {path: file.name for path, file in saved_files.items()}
+        if not saved_keys.signing & current_keys.accepted:
+            chosen |= {file.path for file in saved_keys.token_keys}
+    return {path: saved_files[path].name for path in sorted(chosen)}
 
 
 def _companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
-    """Return the file that belongs there; of keys for service accounts the one that most nodes had."""
-    own = find_companion(files, node=node, path=path)
-    same = [file for file in files if parse_name(file.name)[1] == path]
-    if same and describe_files(node, {path: same[0].body}).token_keys:
-        [(body, _)] = Counter(file.body for file in same).most_common(1)
-        return own if own is not None and own.body == body else next(file for file in same if file.body == body)
-    return own
+    """Return the companion file for a path on a node, if any.
+
+    All nodes must share one service account key pair, so the most common version of those keys is used. One node may
+    already have been reinstalled with new keys when the snapshot was taken.
+    """
+    node_file = find_companion(files, node=node, path=path)
+    versions = [file for file in files if parse_name(file.name)[1] == path]
+    if versions and describe_files(node, {path: versions[0].body}).token_keys:
+        [(body, _)] = Counter(file.body for file in versions).most_common(1)
+        return (
+            node_file
+            if node_file is not None and node_file.body == body
+            else next(file for file in versions if file.body == body)
+        )
+    return node_file

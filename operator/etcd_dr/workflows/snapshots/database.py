@@ -1,20 +1,20 @@
-"""Prove a plain database file: that it is intact, and that it holds what members hold.
+"""Verifies that a decoded snapshot file is intact and consistent with the cluster's members.
 
-- `intact`: every reachable page and record is right, and so is the trailer.
-- `consistent`: HashKV computed from the file equals what live members answer at the same two revisions.
-- A member that a drill has started on the restored file is compared with it, too, and with the manifest (`MemberComparison`).
-- Everything that keeps a member from answering is a value: a proof that could not be made is no failed proof.
-- Only one live member is asked at a time, because HashKV holds up its reads and writes; and never in a loop.
+- `intact` means that every reachable page, every record and the trailing checksum are valid.
+- `consistent` means that the HashKV of the file equals that of live members at the same revision and compact revision.
 
-A hash depends on the revision *and* on the compact revision of the member that computes it, and members compact all the
-time. The file can answer for every compact revision from its own up to the asked revision, so the members are asked
-first and the file is hashed with what they say (etcd's mvcc/hash.go). That leaves these cases, none of them a mismatch:
+An unavailable member can make the result inconclusive, but never failed. HashKV blocks a member's reads and writes, so
+members are queried one at a time and are never polled.
 
-1. The member has compacted past the file's revision: nothing can be compared with it any more. This is why one
-   member is asked *early*, as soon as the stream has begun, at a revision that the file is sure to hold.
-2. The member answers from its cache of compaction hashes (etcd 3.5.5 and later) with the compact revision *before* the
-   file's: asked for its newest revision it computes afresh.
-3. The member is behind: it catches up by serving a linearizable read, and is asked again.
+The hash depends on the member's compact revision, which changes frequently (etcd's mvcc/hash.go). The file can be
+hashed for any compact revision between its own and the requested revision. The member is therefore queried first, and
+the file is hashed at the revisions in the response. These cases are not mismatches:
+
+1. The member has compacted past the file's revision, so no comparison is possible. To avoid this, one member is queried
+   as soon as the snapshot stream starts, at a revision that the file must contain.
+2. The member returns a cached compaction hash (etcd 3.5.5 and later) whose compact revision is older than the file's. A
+   request for the current revision bypasses that cache.
+3. The member is lagging. A linearizable read waits for it to catch up, and the request is then repeated.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from etcd_dr.workflows.health.observe_members import LiveCluster, read_with_quor
 
 _MOST_FINDINGS = 50
 _UNKNOWN_SOURCE = 0
-_NEWEST = 0  # etcd's own word for "the current revision" (rpc.proto, HashKVRequest)
+_NEWEST = 0  # Revision 0 selects the current revision (rpc.proto, HashKVRequest).
 _KEY_BUCKET = b"key"
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
 _STOP_EVERY = 10_000
@@ -49,7 +49,7 @@ _MOST_NAMED = 5
 
 @dataclass(frozen=True, slots=True)
 class PlainFile:
-    """A plain snapshot on this machine. The digests are known from the bytes that were written to it."""
+    """A decoded snapshot on the local disk, with the digests that were computed while it was written."""
 
     path: Path
     digest: Digest
@@ -60,10 +60,10 @@ class PlainFile:
 def prove_intact(
     file: PlainFile, *, trailer_verified: bool, context: Context, with_usage: bool = False
 ) -> tuple[Proof, DatabaseStatus | None]:
-    """Examine the file; return the proof, and what an intact database says of itself.
+    """Check the file's integrity. Return the result and, if the database is intact, its status.
 
-    `trailer_verified` says that its trailer was already compared while it streamed. Raises FileUnreadable and
-    Cancelled; damage is in the proof.
+    Set `trailer_verified` if the trailing checksum was already checked during streaming. Damage is reported in the
+    result. Raises FileUnreadable or Cancelled.
     """
     at = context.clock.now()
     examination = boltdb.examine(
@@ -77,8 +77,11 @@ def prove_intact(
     )
     status = examination.status if examination.is_intact else None
     errors = examination.errors
-    findings = [f"{found.code} {found.where}: {found.detail}" for found in (*errors, *examination.warnings)]
-    more = len(findings) - _MOST_FINDINGS + examination.suppressed_finding_count
+    findings = [f"{finding.code} {finding.where}: {finding.detail}" for finding in (*errors, *examination.warnings)]
+    omitted_count = len(findings) - _MOST_FINDINGS + examination.suppressed_finding_count
+    findings = findings[:_MOST_FINDINGS]
+    if omitted_count > 0:
+        findings.append(f"and {omitted_count} more")
     if status is not None:
         trailer = "checksum valid" if examination.trailer.present else "no checksum in the file"
         detail = f"{trailer}, all pages read, {count(status.record_count, 'record')} in the correct order"
@@ -86,7 +89,7 @@ def prove_intact(
         detail = f"the database is damaged: {errors[0].code} at {errors[0].where}: {errors[0].detail}"
     else:
         detail = "the database is damaged: it cannot be read completely"
-    proof = Proof(
+    verification = Proof(
         level=ProofLevel.INTACT,
         result=ProofResult.FAILED if status is None else ProofResult.PASSED,
         at=at,
@@ -95,14 +98,14 @@ def prove_intact(
         tool_version=__version__,
         plain_digest=file.digest,
         stored_digest=file.stored_digest,
-        findings=(*findings[:_MOST_FINDINGS], *([f"and {more} more"] if more > 0 else [])),
+        findings=tuple(findings),
     )
-    return proof, status
+    return verification, status
 
 
 @dataclass(frozen=True, slots=True)
 class LiveHash:
-    """What one member answered: a hash, or the problem that kept it from one."""
+    """A member's HashKV response, or the reason why the request failed."""
 
     observed: ObservedMember
     hash_kv: HashKv | None = None
@@ -118,22 +121,23 @@ def ask_hash(
     call_deadline: float,
     catch_up_first: bool = False,
 ) -> LiveHash:
-    """Return the member's hash at `revision` (0: its current one). Blocks the member while it computes.
+    """Request a member's hash at `revision`, or at its current revision if `revision` is 0.
 
-    With `catch_up_first` it has then applied all that any member had applied when it was asked. That needs quorum.
+    The member is blocked while it computes the hash. If `catch_up_first` is set, a linearizable read first ensures that
+    the member is up to date, which requires quorum.
     """
     connection.pin(observed.id)
     try:
         if catch_up_first:
             read_with_quorum(connection, deadline=call_deadline)
         try:
-            answer = connection.hash_kv(revision=revision, deadline=deadline)
+            response = connection.hash_kv(revision=revision, deadline=deadline)
         except RevisionUnavailable as error:
             if error.context.get("reason") != "future":
                 raise
             read_with_quorum(connection, deadline=call_deadline)
-            answer = connection.hash_kv(revision=revision, deadline=deadline)
-        return LiveHash(observed, answer)
+            response = connection.hash_kv(revision=revision, deadline=deadline)
+        return LiveHash(observed, response)
     except EtcdError as error:
         return LiveHash(observed, problem=f"{observed.label}: {error.message} ({error.code})")
 
@@ -149,11 +153,12 @@ def prove_consistent(
     context: Context,
     early: Callable[[], LiveHash] | None = None,
 ) -> Proof:
-    """Compare an intact file with live members and return the proof; members that fail are part of its detail.
+    """Compare the hash of an intact snapshot file with the hashes of live members.
 
-    `source_id` is the member that the file came from, or 0 if that is unknown; `early` waits for an answer that was asked for while the stream
-    ran. Members of another cluster than `cluster_id` are not asked. Raises SnapshotDamaged and FileUnreadable when the
-    file cannot be hashed, Cancelled.
+    `source_id` is the member that provided the snapshot, or 0 if it is unknown. `early` waits for the hash that was
+    requested during streaming. Only members of `cluster_id` are queried, and their errors are reported in the result.
+
+    Raises SnapshotDamaged or FileUnreadable if the file cannot be hashed, or Cancelled.
     """
     at = context.clock.now()
     witnesses = choose_witnesses(
@@ -184,13 +189,17 @@ def prove_consistent(
         plain_digest=file.digest,
         stored_digest=file.stored_digest,
         witnesses=tuple(comparison.answers),
-        findings=tuple(f"hash.mismatch {w.member}" for w in comparison.answers if w.live_hash != w.file_hash),
+        findings=tuple(
+            f"hash.mismatch {witness.member}"
+            for witness in comparison.answers
+            if witness.live_hash != witness.file_hash
+        ),
     )
 
 
 @dataclass(slots=True)
 class _Comparison:
-    """The file's side of the comparison, and what came of it so far."""
+    """Compares a snapshot file's hash with live members and collects the results."""
 
     file: PlainFile
     status: DatabaseStatus
@@ -205,7 +214,7 @@ class _Comparison:
     problems: list[str] = field(default_factory=list)
 
     def ask_in_order(self) -> None:
-        """Ask one member after the other until enough of them gave an answer that counts."""
+        """Query the members one at a time until enough hashes have been compared."""
         for observed in self.witnesses.in_order:
             if len(self.answers) >= self.witnesses.wanted and self._has_whom_it_needs():
                 return
@@ -217,7 +226,7 @@ class _Comparison:
         return bool(self.answers) and (not self.witnesses.needs_another or self._has_another_than_source())
 
     def _has_another_than_source(self) -> bool:
-        if self.source_id == _UNKNOWN_SOURCE:  # any one member may be the source
+        if self.source_id == _UNKNOWN_SOURCE:  # Any single member could be the source.
             return len({member.id for member in self.compared}) > 1
         return any(member.id != self.source_id for member in self.compared)
 
@@ -225,51 +234,51 @@ class _Comparison:
         if observed in self.compared:
             return
         for revision in (self.status.current_revision, _NEWEST):
-            answer = ask_hash(
+            response = ask_hash(
                 self.live.connections[observed.endpoint],
                 observed,
                 revision=revision,
                 deadline=self.limits.hash_deadline(self.status.total_size_bytes),
                 call_deadline=self.limits.call_deadline,
             )
-            found = answer.hash_kv
-            is_cached = found is not None and found.compact_revision < self.status.compact_revision
-            if self.compare(answer) or not is_cached:
+            member_hash = response.hash_kv
+            is_cached = member_hash is not None and member_hash.compact_revision < self.status.compact_revision
+            if self.compare(response) or not is_cached:
                 return
 
     def compare(self, live: LiveHash) -> bool:
-        """Take in one answer and return whether it could be compared at all."""
-        answer = live.hash_kv
-        if answer is None:
+        """Record a member's response, and return whether it could be compared with the file."""
+        response = live.hash_kv
+        if response is None:
             self.problems.append(live.problem)
             return False
         try:
-            mine = self._hash_at(answer.revision, answer.compact_revision)
+            file_hash = self._hash_at(response.revision, response.compact_revision)
         except RevisionUnavailable as error:
             self.problems.append(
-                f"{live.observed.label}: cannot hash the snapshot at {_place(answer)}: {error.message}"
+                f"{live.observed.label}: cannot hash the snapshot at {_place(response)}: {error.message}"
             )
             return False
         self.compared.append(live.observed)
         self.answers.append(
             HashKvWitness(
                 member=live.observed.label,
-                revision=answer.revision,
-                compact_revision=answer.compact_revision,
-                live_hash=answer.hash,
-                file_hash=mine.hash,
+                revision=response.revision,
+                compact_revision=response.compact_revision,
+                live_hash=response.hash,
+                file_hash=file_hash.hash,
             )
         )
         return True
 
     def _hash_at(self, revision: int, compact_revision: int) -> HashKv:
-        """Return the file's hash. Raises RevisionUnavailable where the file cannot answer."""
-        place = (revision, compact_revision)
-        own = self.status.hash_kv
-        if own is not None and place == (own.revision, own.compact_revision):
-            return own
-        if place not in self.known:
-            self.known[place] = boltdb.hash_kv(
+        """Return the file's hash. Raises RevisionUnavailable if the file does not cover these revisions."""
+        revisions = (revision, compact_revision)
+        precomputed = self.status.hash_kv
+        if precomputed is not None and revisions == (precomputed.revision, precomputed.compact_revision):
+            return precomputed
+        if revisions not in self.known:
+            self.known[revisions] = boltdb.hash_kv(
                 self.file.path,
                 revision=revision,
                 compact_revision=compact_revision,
@@ -277,10 +286,10 @@ class _Comparison:
                 scratch=self.file.path.parent,
                 stop=self.context.raise_if_cancelled,
             )
-        return self.known[place]
+        return self.known[revisions]
 
     def _spared(self) -> Iterator[str]:
-        """Yield why the leader was not asked."""
+        """Yield an explanation if the leader was skipped."""
         if self.witnesses.spared is not None:
             yield (
                 f"skipped the leader {self.witnesses.spared.label} to avoid blocking writes while hashing: the "
@@ -291,51 +300,53 @@ class _Comparison:
     def verdict(self) -> tuple[ProofResult, str]:
         proxies = [f"{member.endpoint} is a gRPC proxy" for member in self.live.members if member.is_proxy]
         problems = [*self.problems, *self._spared(), *proxies]
-        unusable = f" ({'; '.join(problems)})" if problems else ""
-        others = [w for w in self.answers if w.live_hash != w.file_hash]
-        if others:
-            named = ", ".join(
-                f"{w.member} has hash {w.live_hash} instead of {w.file_hash} at {_place(w)}" for w in others
+        problem_note = f" ({'; '.join(problems)})" if problems else ""
+        mismatches = [witness for witness in self.answers if witness.live_hash != witness.file_hash]
+        if mismatches:
+            description = ", ".join(
+                f"{witness.member} has hash {witness.live_hash} instead of {witness.file_hash} at {_place(witness)}"
+                for witness in mismatches
             )
-            return ProofResult.FAILED, f"the snapshot differs from the data of live members: {named}"
+            return ProofResult.FAILED, f"the snapshot differs from the data of live members: {description}"
         if not self.answers:
-            return ProofResult.INCONCLUSIVE, f"no member was available for comparison{unusable}"
-        named = _describe_witnesses(self.answers)
+            return ProofResult.INCONCLUSIVE, f"no member was available for comparison{problem_note}"
+        description = _describe_witnesses(self.answers)
         if self.witnesses.needs_another and not self._has_another_than_source():
             verb = "may be" if self.source_id == _UNKNOWN_SOURCE else "is"
             detail = (
-                f"the hash matches {named}, but that member {verb} the source of the snapshot. No other member was "
-                f"available for comparison{unusable}"
+                f"the hash matches {description}, but that member {verb} the source of the snapshot. No other "
+                f"member was available for comparison{problem_note}"
             )
             return ProofResult.INCONCLUSIVE, detail
-        return ProofResult.PASSED, f"same hash as {named}"
+        return ProofResult.PASSED, f"same hash as {description}"
 
 
-def _describe_witnesses(answers: Sequence[HashKvWitness]) -> str:
+def _describe_witnesses(witnesses: Sequence[HashKvWitness]) -> str:
     """Return the member names grouped by revision, such as "m2 and m3 at revision 851 (never compacted)"."""
     members_by_revision: dict[str, list[str]] = {}
-    for answer in answers:
-        members_by_revision.setdefault(_place(answer), []).append(answer.member)
+    for witness in witnesses:
+        members_by_revision.setdefault(_place(witness), []).append(witness.member)
     return " and as ".join(f"{' and '.join(names)} at {revision}" for revision, names in members_by_revision.items())
 
 
-def _place(answer: HashKv | HashKvWitness) -> str:
-    is_never = answer.compact_revision <= NEVER_COMPACTED
-    compacted = "never compacted" if is_never else f"compacted at {answer.compact_revision}"
-    return f"revision {answer.revision} ({compacted})"
+def _place(response: HashKv | HashKvWitness) -> str:
+    is_uncompacted = response.compact_revision <= NEVER_COMPACTED
+    compacted = "never compacted" if is_uncompacted else f"compacted at {response.compact_revision}"
+    return f"revision {response.revision} ({compacted})"
 
 
 @dataclass(frozen=True, slots=True)
 class MemberComparison:
-    """Compares a member that was started on a restored snapshot with the file it was made from, and with the manifest.
+    """Compares a restored member with the snapshot file and the manifest during a drill.
 
-    - A hash over everything says whether they are equal; sampled keys, compared byte for byte, say it so that anyone
-      can check it. They cost two passes over the records of the file, with memory for the sample alone.
-    - Leases may run out while the member lives, so everything is asked at the file's own revision, which no later
-      deletion changes. A cluster that was compacted at that very revision answers only for "now" before etcd 3.5.10;
-      that is asked then, and counts where it is the same revision still.
+    HashKV covers all of the data. A sample of keys is also compared byte for byte, which is easy to reproduce
+    independently. Sampling takes two passes over the file and keeps only the sample in memory.
 
-    `deadline` is seconds for each call; `stop` is called often, and raises to end it.
+    Leases can expire while the member runs, so reads use the snapshot's revision. Before etcd 3.5.10, HashKV rejects a
+    revision that equals the compact revision. The current revision is then requested instead, and the hash is used only
+    if the revision has not advanced.
+
+    `deadline` is the timeout for each request in seconds. `stop` is called periodically and raises to cancel.
     """
 
     plain: Path
@@ -346,20 +357,20 @@ class MemberComparison:
     stop: Callable[[], object]
 
     def carry_out(self, *, sample: int, chance: random.Random) -> tuple[list[DrillCheck], int]:
-        """Return every comparison in order, and how many single keys were looked at. Raises EtcdError."""
+        """Run all comparisons. Return their results and the number of sampled keys. Raises EtcdError."""
         revision = self.status.current_revision
         checks = [self._with_manifest(), self._revision(), self._hash()]
         self.stop()
         keys = _choose_keys(self.plain, count=sample, chance=chance, stop=self.stop)
-        found = self.running.admin.sample_keys(keys, revision=revision, deadline=self.deadline)
-        different, has_marker = _compare_keys(self.plain, keys, found, stop=self.stop)
+        member_values = self.running.admin.sample_keys(keys, revision=revision, deadline=self.deadline)
+        different, has_marker = _compare_keys(self.plain, keys, member_values, stop=self.stop)
         checks.append(self._key_count(has_marker=has_marker))
-        named = ", ".join(repr(key)[:80] for key in different[:_MOST_NAMED])
+        examples = ", ".join(repr(key)[:80] for key in different[:_MOST_NAMED])
         detail = f"{count(len(keys), 'sampled key')} {for_count(len(keys), 'matches', 'match')}"
         if different:
             detail = (
                 f"{len(different)} of {count(len(keys), 'sampled key')} "
-                f"{for_count(len(different), 'differs', 'differ')}: {named}"
+                f"{for_count(len(different), 'differs', 'differ')}: {examples}"
             )
         checks.append(DrillCheck("sample", detail, passed=not different))
         return checks, len(keys)
@@ -373,29 +384,31 @@ class MemberComparison:
         ]
         if manifest.hash_kv is not None and status.hash_kv is not None:
             pairs.append(("HashKV", status.hash_kv.hash, manifest.hash_kv.hash))
-        wrong = [
-            f"{name}: the file has {found}, but the manifest has {said}" for name, found, said in pairs if found != said
+        mismatches = [
+            f"{name}: the file has {actual}, but the manifest has {expected}"
+            for name, actual, expected in pairs
+            if actual != expected
         ]
-        return DrillCheck("manifest", "; ".join(wrong) or "the file matches its manifest", passed=not wrong)
+        return DrillCheck("manifest", "; ".join(mismatches) or "the file matches its manifest", passed=not mismatches)
 
     def _revision(self) -> DrillCheck:
-        found = self.running.member.status(deadline=self.deadline).revision
+        actual = self.running.member.status(deadline=self.deadline).revision
         expected = self.status.current_revision
-        detail = f"revision {found}" if found == expected else f"revision {found}, but the snapshot has {expected}"
-        return DrillCheck("revision", detail, passed=found >= expected)
+        detail = f"revision {actual}" if actual == expected else f"revision {actual}, but the snapshot has {expected}"
+        return DrillCheck("revision", detail, passed=actual >= expected)
 
     def _hash(self) -> DrillCheck:
         try:
             live = self._live_hash()
-            ours = boltdb.hash_kv(
+            file_hash = boltdb.hash_kv(
                 self.plain, revision=live.revision, compact_revision=live.compact_revision, stop=self.stop
             )
         except RevisionUnavailable as error:
             return DrillCheck("hash", f"cannot compare HashKV: {error.message}", passed=None)
-        if live.hash == ours.hash:
+        if live.hash == file_hash.hash:
             return DrillCheck("hash", f"same HashKV {live.hash} at {_place(live)}", passed=True)
         return DrillCheck(
-            "hash", f"HashKV is {live.hash} at {_place(live)}, but the snapshot has {ours.hash}", passed=False
+            "hash", f"HashKV is {live.hash} at {_place(live)}, but the snapshot has {file_hash.hash}", passed=False
         )
 
     def _live_hash(self) -> HashKv:
@@ -407,13 +420,19 @@ class MemberComparison:
         return self.running.member.hash_kv(revision=_NEWEST, deadline=self.deadline)
 
     def _key_count(self, *, has_marker: bool) -> DrillCheck:
-        """Compare the counts. `has_marker`: the file holds the record without a key that a bumped revision leaves. It
-        counts among the live keys, as etcdutl counts them, and no Range ever shows it."""
-        found = self.running.admin.count_keys(revision=self.status.current_revision, deadline=self.deadline)
-        live = self.status.live_key_count
-        expected = live - has_marker if live is not None else None
-        detail = count(found, "key") if found == expected else f"{count(found, 'key')}, but the snapshot has {expected}"
-        return DrillCheck("keys", detail, passed=found == expected)
+        """Compare the key counts of the member and the snapshot.
+
+        `has_marker` is true if the file contains the empty record that a revision bump creates. The file's live key
+        count includes that record, as etcdutl's does, but a Range request never returns it.
+        """
+        actual = self.running.admin.count_keys(revision=self.status.current_revision, deadline=self.deadline)
+        expected = self.status.live_key_count
+        if expected is not None and has_marker:
+            expected -= 1
+        detail = (
+            count(actual, "key") if actual == expected else f"{count(actual, 'key')}, but the snapshot has {expected}"
+        )
+        return DrillCheck("keys", detail, passed=actual == expected)
 
 
 def _records(path: Path, stop: Callable[[], object]) -> Iterator[tuple[bytes, bytes]]:
@@ -424,29 +443,29 @@ def _records(path: Path, stop: Callable[[], object]) -> Iterator[tuple[bytes, by
 
 
 def _choose_keys(path: Path, *, count: int, chance: random.Random, stop: Callable[[], object]) -> tuple[bytes, ...]:
-    """Return up to `count` user keys, each record of the file being as likely as any other; in order.
+    """Return up to `count` sorted keys, chosen by uniform reservoir sampling of the file's records.
 
-    Raises SnapshotDamaged and FileUnreadable.
+    Raises SnapshotDamaged or FileUnreadable.
     """
     chosen: list[bytes] = []
     for number, (_, value) in enumerate(_records(path, stop)):
-        place = number if number < count else chance.randrange(number + 1)
-        if place < count:
-            chosen[place : place + 1] = [key_of(value)]
+        position = number if number < count else chance.randrange(number + 1)
+        if position < count:
+            chosen[position : position + 1] = [key_of(value)]
     return tuple(sorted({key for key in chosen if key}))
 
 
 def _compare_keys(
-    path: Path, keys: Sequence[bytes], found: Mapping[bytes, bytes], *, stop: Callable[[], object]
+    path: Path, keys: Sequence[bytes], member_values: Mapping[bytes, bytes], *, stop: Callable[[], object]
 ) -> tuple[list[bytes], bool]:
-    """Return which of these keys are not in the member as the file has them last, and whether there is a marker.
+    """Return the keys that differ between the member and the file, and whether the file has a revision bump marker.
 
-    `found` is what the member said; a key that is not in it must have been deleted last in the file.
+    A key that is absent from `member_values` matches only if its latest record in the file is a tombstone.
     """
-    last: dict[bytes, bytes | None] = dict.fromkeys(keys)
+    file_values: dict[bytes, bytes | None] = dict.fromkeys(keys)
     has_marker = False
     for name, value in _records(path, stop):
         has_marker |= not value
-        if (key := key_of(value)) in last:
-            last[key] = None if len(name) == _TOMBSTONE_BYTES else value
-    return [key for key in last if found.get(key) != last[key]], has_marker
+        if (key := key_of(value)) in file_values:
+            file_values[key] = None if len(name) == _TOMBSTONE_BYTES else value
+    return [key for key in file_values if member_values.get(key) != file_values[key]], has_marker

@@ -1,13 +1,12 @@
-"""The folders of snapshots: what a listing shows of each, and what the records in one of them say.
+"""Lists snapshot folders and reads the records in them.
 
-- Of the proofs only those are read that decide: the newest of each level, and an older one where that was inconclusive,
-  or where nobody vouches for it.
-- Nothing found in a store is trusted. A name that we would not make (shown escaped), a manifest that does not parse or
-  contradicts its place becomes an UnreadableEntry; a folder without a manifest an UncommittedEntry. None of them hides
-  the others. A proof that does not parse is reported. A pin that does not parse is a pin.
-- Whether the data are there, with the size that the manifest says, is known from the listing; their content is the
-  matter of proofs.
-- What disappears between listing and reading was deleted meanwhile, and is left out.
+- Only the newest verification result of each level is read, unless it is inconclusive or an untrusted pass. In that
+  case, older results are read too.
+- The store's contents are untrusted, and one bad folder never hides the others. An invalid folder name, or an invalid
+  or misplaced manifest, produces an `UnreadableEntry`. A folder without a manifest produces an `UncommittedEntry`. An
+  invalid verification result is reported. An invalid pin still protects its snapshot.
+- The listing is used to check that the data object exists and has the expected size. Its content is not read.
+- An object that is deleted between the listing and the read is skipped.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ _SIZE_AND_TIME = struct.Struct(">xqd").pack
 
 @dataclass(slots=True)
 class SnapshotFolder:
-    """What the listing says about one snapshot folder. `begin`: where the names below it begin in their keys."""
+    """The listed objects of one snapshot folder. `prefix_length` is the length of their common key prefix."""
 
     name: str
     snapshot_id: SnapshotId
@@ -61,19 +60,19 @@ class SnapshotFolder:
 
     @property
     def digest(self) -> str:
-        """Of the names, sizes and times of its objects, wherever the store lies."""
+        """A hash of the objects' names, sizes and modification times that is independent of the store's location."""
         if not self._digest:
-            begin = self.begin - len(self.name) - 1
-            shown = [key[begin:].encode() + _SIZE_AND_TIME(size, at.timestamp()) for key, size, at, _ in self.objects]
-            self._digest = hashlib.blake2b(b"".join(sorted(shown)), digest_size=12).hexdigest()
+            start = self.begin - len(self.name) - 1
+            encoded = [key[start:].encode() + _SIZE_AND_TIME(size, at.timestamp()) for key, size, at, _ in self.objects]
+            self._digest = hashlib.blake2b(b"".join(sorted(encoded)), digest_size=12).hexdigest()
         return self._digest
 
     def find(self, name: str) -> StoreEntry | None:
-        return next((each for each in self.objects if each.key[self.begin :] == name), None)
+        return next((entry for entry in self.objects if entry.key[self.begin :] == name), None)
 
     @property
     def proofs(self) -> Iterator[tuple[ProofName, StoreEntry]]:
-        """Those that have the name of one."""
+        """The folder's verification objects with their parsed names. Objects with invalid names are skipped."""
         for stored in self.objects:
             if stored.key.startswith(PROOFS_FOLDER, self.begin):
                 with suppress(ValueError):
@@ -81,40 +80,40 @@ class SnapshotFolder:
 
 
 def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[UnreadableEntry]]:
-    """Return the folders in order of time, and the names in their place that etcd-dr does not give."""
+    """Return the snapshot folders in chronological order, and the entries whose names are not valid snapshot IDs."""
     folders: dict[str, SnapshotFolder] = {}
-    strange: dict[str, UnreadableEntry] = {}
-    top = archive.layout.snapshots
-    for stored in archive.store.list(top):
-        name, slash, rest = stored.key.removeprefix(top).partition("/")
-        if name in strange:
+    invalid: dict[str, UnreadableEntry] = {}
+    prefix = archive.layout.snapshots
+    for stored in archive.store.list(prefix):
+        name, slash, rest = stored.key.removeprefix(prefix).partition("/")
+        if name in invalid:
             continue
         if (folder := folders.get(name)) is None:
             snapshot_id = parse_folder_name(name) if slash else None
             if snapshot_id is None:
                 reason = "the name is not a valid snapshot ID"
-                strange[name] = UnreadableEntry(_shown(name), ManifestInvalid.code, reason)
+                invalid[name] = UnreadableEntry(_shown(name), ManifestInvalid.code, reason)
                 continue
-            folder = folders[name] = SnapshotFolder(name, snapshot_id, len(top) + len(name) + 1)
+            folder = folders[name] = SnapshotFolder(name, snapshot_id, len(prefix) + len(name) + 1)
         folder.objects.append(stored)
         if rest == MANIFEST_NAME:
             folder.manifest = stored
-    return [folders[name] for name in sorted(folders)], list(strange.values())
+    return [folders[name] for name in sorted(folders)], list(invalid.values())
 
 
 def list_uncommitted(archive: Archive) -> tuple[UncommittedEntry, ...]:
-    """Return the folders that have no manifest, from one listing and without reading anything."""
+    """Return the snapshot folders that have no manifest, without reading any objects."""
     return uncommitted(list_folders(archive)[0])
 
 
 def uncommitted(folders: list[SnapshotFolder]) -> tuple[UncommittedEntry, ...]:
-    """Return those of these folders that have no manifest."""
+    """Return a summary of each folder that has no manifest."""
     return tuple(
         UncommittedEntry(
             name=folder.name,
-            newest_object_at=max(o.modified_at for o in folder.objects),
+            newest_object_at=max(entry.modified_at for entry in folder.objects),
             object_count=len(folder.objects),
-            size_bytes=sum(o.size_bytes for o in folder.objects),
+            size_bytes=sum(entry.size_bytes for entry in folder.objects),
         )
         for folder in folders
         if folder.manifest is None
@@ -122,7 +121,7 @@ def uncommitted(folders: list[SnapshotFolder]) -> tuple[UncommittedEntry, ...]:
 
 
 def parse_folder_name(name: str) -> SnapshotId | None:
-    """Return the snapshot whose folder has this name, None for a name that etcd-dr would not give."""
+    """Parse a folder name as a snapshot ID, or return None if it is invalid."""
     try:
         return SnapshotId.parse(name)
     except ValueError:
@@ -130,16 +129,18 @@ def parse_folder_name(name: str) -> SnapshotId | None:
 
 
 def _shown(name: str) -> str:
-    """Return a hostile name so that it can be printed: escaped, and not without end."""
+    """Truncate and escape an untrusted name so that it is safe to print."""
     return name[:100].encode("unicode_escape").decode("ascii")
 
 
 class FolderEntry(NamedTuple):
     """The result of reading one snapshot folder. It is empty if the folder was deleted during the read.
 
-    `refused` is the store's error, if any. `is_unsure` is true if a manifest exists but its content is unknown.
-    A snapshot without `manifest` comes from the index and is already validated. `digest` is then its manifest's digest.
-    `has_missing_proof` is true if the store listed a verification result but did not return it.
+    `is_manifest_unknown` is true if a manifest exists but could not be fetched or has a newer format.
+    `has_missing_verification` is true if the store listed a verification result but did not return it.
+    `unsigned_verification_ids` contains the `id()` of each untrusted verification result.
+
+    An entry from the index is already validated. It has no `manifest`, and provides the manifest's `digest` instead.
     """
 
     snapshot: Snapshot | None = None
@@ -159,14 +160,14 @@ class _Proofs:
 
     read: list[Proof] = field(default_factory=list)
     unsigned: list[Proof] = field(default_factory=list)
-    """The results in `read` that have no trusted signature."""
+    """The subset of `results` that has no trusted signature."""
     unreadable: list[UnreadableEntry] = field(default_factory=list)
     has_missing: bool = False
 
 
 @dataclass(slots=True)
 class FolderReader:
-    """Reads one folder's records; used from several threads."""
+    """A thread-safe reader for the records in snapshot folders."""
 
     records: RecordReader
     with_proofs: bool
@@ -176,8 +177,8 @@ class FolderReader:
         if folder.manifest is None:
             raise AssertionError("the folder must have a manifest")
         try:
-            attested = self.records.attested(folder.find(VOUCHED_NAME))
-            read = self._manifest(folder, folder.manifest)
+            attestation = self.records.attested(folder.find(VOUCHED_NAME))
+            loaded = self._manifest(folder, folder.manifest)
         except ObjectMissing:
             return FolderEntry()
         except _NOT_READABLE as error:
@@ -186,22 +187,22 @@ class FolderReader:
                 refused=error if isinstance(error, StoreError) else None,
                 is_unsure=isinstance(error, StoreError | ManifestVersionUnknown),
             )
-        manifest = read.record
-        proofs = self._deciding_proofs(folder, manifest, attested) if self.with_proofs else _Proofs()
+        manifest = loaded.record
+        verifications = self._deciding_proofs(folder, manifest, attestation) if self.with_proofs else _Proofs()
         snapshot = Snapshot.of(
             manifest,
-            tuple(sorted(proofs.read, key=lambda p: p.at)),
+            tuple(sorted(verifications.read, key=lambda verification: verification.at)),
             self._pin(folder),
             self._data_state(folder, manifest),
             manifest.finished_at - self._believed(manifest.finished_at, folder.manifest),
         )
         return FolderEntry(
             snapshot,
-            tuple(proofs.unreadable),
-            manifest=read,
-            attested=attested,
-            unsigned_proofs=frozenset(map(id, proofs.unsigned)),
-            has_missing_proof=proofs.has_missing,
+            tuple(verifications.unreadable),
+            manifest=loaded,
+            attested=attestation,
+            unsigned_proofs=frozenset(map(id, verifications.unsigned)),
+            has_missing_proof=verifications.has_missing,
         )
 
     def _believed(self, recorded: datetime, stored: StoreEntry) -> datetime:
@@ -209,20 +210,20 @@ class FolderReader:
 
     def _data_state(self, folder: SnapshotFolder, manifest: Manifest) -> DataPresence:
         if (data := folder.find(DATA_NAME)) is not None:
-            is_whole = data.size_bytes == manifest.stored_size_bytes
-            return DataPresence.PRESENT if is_whole else DataPresence.SIZE_DIFFERS
+            has_expected_size = data.size_bytes == manifest.stored_size_bytes
+            return DataPresence.PRESENT if has_expected_size else DataPresence.SIZE_DIFFERS
         archive = self.records.archive
         try:
             archive.store.head(archive.layout.data(manifest.snapshot_id))
         except ObjectMissing:
             return DataPresence.MISSING
-        except StoreError:  # not known now: reading the data will tell
+        except StoreError:  # If the data is missing, a later read reports it.
             return DataPresence.PRESENT
-        return DataPresence.PRESENT  # it arrived between the pages of the listing, and its manifest after it
+        return DataPresence.PRESENT  # The data and the manifest were written between two pages of the listing.
 
     def _manifest(self, folder: SnapshotFolder, stored: StoreEntry) -> ReadRecord[Manifest]:
-        read = self.records.read(stored, Manifest)
-        manifest = read.record
+        loaded = self.records.read(stored, Manifest)
+        manifest = loaded.record
         if manifest.id != folder.name or manifest.cluster != self.records.archive.cluster:
             raise ManifestInvalid(
                 f"the manifest belongs to another snapshot, {_shown(manifest.cluster)}/{_shown(manifest.id)}",
@@ -230,69 +231,72 @@ class FolderReader:
                 next_step="The manifest was copied or edited. Compare it with the snapshot data in the same folder "
                 "before you use either.",
             )
-        return read
+        return loaded
 
-    def _deciding_proofs(self, folder: SnapshotFolder, manifest: Manifest, attested: Attested | None) -> _Proofs:
+    def _deciding_proofs(self, folder: SnapshotFolder, manifest: Manifest, attestation: Attested | None) -> _Proofs:
         by_level: defaultdict[ProofLevel, list[tuple[ProofName, StoreEntry]]] = defaultdict(list)
         for name, stored in folder.proofs:
             by_level[name.level].append((name, stored))
-        proofs = _Proofs()
-        for level, named in by_level.items():
+        verifications = _Proofs()
+        for level, entries in by_level.items():
             decided_at = None
-            dated = [(self._believed(name.at, stored), name, stored) for name, stored in named]
-            for at, name, stored in sorted(dated, key=lambda each: (each[0], each[1].token), reverse=True):
+            dated = [(self._believed(name.at, stored), name, stored) for name, stored in entries]
+            for at, name, stored in sorted(dated, key=lambda entry: (entry[0], entry[1].token), reverse=True):
                 if decided_at is not None and at < decided_at:
-                    break  # names count whole seconds: of the second that decides, all are read
+                    break  # Names have one-second resolution, so all results from the same second are read.
                 try:
-                    proof = _known_proof(manifest, name)
+                    verification = _known_proof(manifest, name)
                     is_signed = True
-                    if proof is None:
-                        proof, is_signed = self._proof(stored, level, manifest, attested)
+                    if verification is None:
+                        verification, is_signed = self._proof(stored, level, manifest, attestation)
                 except ObjectMissing:
-                    proofs.has_missing = True
+                    verifications.has_missing = True
                     continue
                 except _NOT_READABLE as error:
-                    place = f"{folder.snapshot_id}/{PROOFS_FOLDER}{name}"
-                    proofs.unreadable.append(UnreadableEntry(place, error.code, error.message))
+                    path = f"{folder.snapshot_id}/{PROOFS_FOLDER}{name}"
+                    verifications.unreadable.append(UnreadableEntry(path, error.code, error.message))
                     continue
                 if at != name.at:
-                    proof = proof.replace(at=at)
-                proofs.read.append(proof)
+                    verification = verification.replace(at=at)
+                verifications.read.append(verification)
                 if not is_signed:
-                    proofs.unsigned.append(proof)
-                if proof.result is ProofResult.FAILED or (is_signed and proof.passed):
+                    verifications.unsigned.append(verification)
+                if verification.result is ProofResult.FAILED or (is_signed and verification.passed):
                     decided_at = at
-        return proofs
+        return verifications
 
     def _proof(
-        self, stored: StoreEntry, level: ProofLevel, manifest: Manifest, attested: Attested | None
+        self, stored: StoreEntry, level: ProofLevel, manifest: Manifest, attestation: Attested | None
     ) -> tuple[Proof, bool]:
-        """Return a proof, and whether it is vouched for and about these very bytes."""
-        read = self.records.read(stored, Proof)
-        proof = read.record
-        if proof.level is not level:
+        """Return a verification result and whether it is trusted.
+
+        The result needs an acceptable signature. If it passed, it must also match the digests in the manifest.
+        """
+        loaded = self.records.read(stored, Proof)
+        verification = loaded.record
+        if verification.level is not level:
             raise ManifestInvalid(
-                f"verification level mismatch: the record has {proof.level}, but its file name has {level}",
+                f"verification level mismatch: the record has {verification.level}, but its file name has {level}",
                 subject=self._url(stored),
             )
-        vouching = read.vouching if attested is None else attested.vouching_of(read)
-        if vouching.is_enough:
-            return proof, not proof.passed or proof.is_about(manifest)
-        return proof.replace(expects=None), False  # its word on the surroundings is not taken
+        signature = loaded.vouching if attestation is None else attestation.vouching_of(loaded)
+        if signature.is_enough:
+            return verification, not verification.passed or verification.is_about(manifest)
+        return verification.replace(expects=None), False  # Discard the untrusted description of the environment.
 
     def _pin(self, folder: SnapshotFolder) -> Pin | None:
         if (stored := folder.find(PIN_NAME)) is None:
             return None
         try:
-            read = self.records.read(stored, Pin, can_change=True)
+            loaded = self.records.read(stored, Pin, can_change=True)
         except ObjectMissing:
             return None
         except _NOT_READABLE as error:
             return Pin(at=stored.modified_at, by="unknown", reason=f"cannot read the pin: {error.message}")
-        pin = read.record
+        pin = loaded.record
         if pin.fall is None:
             return pin
-        if not read.vouching.is_enough:  # it keeps the snapshot, and raises no alarm
+        if not loaded.vouching.is_enough:  # An untrusted pin protects the snapshot but must not trigger an alert.
             return pin.replace(fall=None)
         at = self._believed(pin.fall.at, stored)
         return pin if at == pin.fall.at else pin.replace(fall=pin.fall.replace(at=at))
@@ -302,11 +306,11 @@ class FolderReader:
 
 
 def _known_proof(manifest: Manifest, name: ProofName) -> Proof | None:
-    """Return a proof that the manifest holds a copy of: each object less is a request less."""
-    copied = manifest.proofs_at_commit.get(str(name))
-    if copied is None:
+    """Return the manifest's embedded copy of a verification result, if any. Using the copy saves a request."""
+    embedded = manifest.proofs_at_commit.get(str(name))
+    if embedded is None:
         return None
     with suppress(ValueError):
-        proof = Proof.model_validate(copied)
-        return proof if proof.level is name.level else None
+        verification = Proof.model_validate(embedded)
+        return verification if verification.level is name.level else None
     return None

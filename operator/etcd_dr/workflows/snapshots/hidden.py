@@ -1,11 +1,11 @@
-"""Finds the snapshots that delete markers hide.
+"""Finds snapshots that are hidden by delete markers in a versioned bucket.
 
-1. Ask whether the bucket is versioned. If it is not, stop.
+1. Check whether the bucket is versioned. If it is not, stop.
 2. List the names of all snapshot folders that have any version. If all of them are complete, stop.
-3. List the removal records. etcd-dr writes one whenever it removes a snapshot, so those snapshots are not reported.
+3. List the removal records, to exclude the snapshots that etcd-dr deleted.
 4. List the versions of the remaining folders.
 
-Steps 2 and 3 take one request for 1,000 snapshots.
+Steps 2 and 3 each take one request per 1,000 snapshots.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ _FOLDERS_PER_PAGE = 100
 
 
 def with_hidden_snapshots(archive: Archive, catalogue: Catalogue, folders: Sequence[SnapshotFolder]) -> Catalogue:
-    """Return the catalogue with its hidden snapshots, or with the reason why they are unknown.
+    """Return a copy of the catalog that includes the hidden snapshots, or the failure that prevented the search.
 
-    `folders` is the listing that the catalogue was read from. Store errors are not raised, because the listed
-    snapshots remain usable.
+    `folders` is the listing that the catalog was read from. Store errors are not raised, because the listed snapshots
+    remain usable.
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
@@ -48,7 +48,7 @@ def with_hidden_snapshots(archive: Archive, catalogue: Catalogue, folders: Seque
 
 
 def check_version_listing(archive: Archive) -> HiddenCheckFailure | None:
-    """Return the reason why hidden snapshots could not be detected, or None if they could."""
+    """Try to list object versions, which is required to detect hidden snapshots. Return the failure, if any."""
     bucket = archive.store
     is_versioned = None
     try:
@@ -113,7 +113,7 @@ def _complete_folders(catalogue: Catalogue, folders: Iterable[SnapshotFolder]) -
 def _hidden_snapshot(
     name: str, hidden: Mapping[str, HiddenObject], listed: SnapshotFolder | None
 ) -> HiddenSnapshot | None:
-    """Return the snapshot if removing the markers restores it, which is not true of a discarded upload."""
+    """Return the hidden snapshot, or None if removing the delete markers would not restore a complete snapshot."""
     for required in (MANIFEST_NAME, DATA_NAME):
         if required not in hidden and (listed is None or listed.find(required) is None):
             return None
@@ -122,10 +122,10 @@ def _hidden_snapshot(
 
 
 def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalogue: Catalogue, names: set[str]) -> set[str]:
-    """Return the names that have a removal record. A recursive delete also hides the records, so those count too.
+    """Return the snapshot IDs in `names` that have a removal record, including records hidden by a recursive delete.
 
-    If signers are trusted, an unsigned record must not conceal a loss. To save requests, the signature is checked only
-    for snapshots that have vanished or that are newer than every listed snapshot.
+    If trusted signers are configured, an unsigned record must not conceal a loss. To save requests, the signature is
+    checked only for snapshots that have vanished or that are newer than every listed snapshot.
     """
     layout = archive.layout
     keys = {name: layout.removed_line(SnapshotId.parse(name)) for name in names}
@@ -153,8 +153,8 @@ def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalogue: Catalo
     reader = ParallelReader(archive.store)
     newest_id = catalogue.newest.summary.id if catalogue.newest is not None else ""
     vanished = {snapshot.snapshot_id for snapshot in catalogue.vanished}
-    doubtful = sorted(name for name in removed - archive.cache.removed if name > newest_id or name in vanished)
-    for name, has_signature in zip(doubtful, reader.each(is_signed, doubtful), strict=True):
+    names_to_check = sorted(name for name in removed - archive.cache.removed if name > newest_id or name in vanished)
+    for name, has_signature in zip(names_to_check, reader.each(is_signed, names_to_check), strict=True):
         if not has_signature:
             removed.remove(name)
     return removed

@@ -31,10 +31,10 @@ def check_lifecycle(
     interval: timedelta | None,
     has_pins: bool = False,
 ) -> tuple[LifecycleProblem, ...]:
-    """Return the conflicts for one cluster, or the reason why the rules cannot be checked.
+    """Return the lifecycle rule conflicts for one cluster, or a problem that explains why the check failed.
 
-    `interval` is the longest gap of the schedule. The check costs one request, and a listing if a conflicting rule
-    filters by size.
+    `interval` is the longest time between two scheduled snapshots. The check takes one request, plus an object listing
+    if a conflicting rule filters by size.
     """
     if not isinstance(archive.store, BucketStore):
         return ()

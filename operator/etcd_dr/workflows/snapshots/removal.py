@@ -1,25 +1,22 @@
-"""Pin snapshots, and delete them: of each one that goes, a line stays that says who removed it, and why.
+"""Pins and deletes snapshots, and records who deleted each snapshot and why.
 
-- The manifest is deleted first, so that the snapshot stops being one, then its data, proofs and pin. What a crash
-  leaves behind has no manifest, and the sweep removes it (retention.py). Deleting twice is success.
-- Before anything is deleted every object is asked for its retention. A snapshot of which any part is locked stays
-  whole and listed.
-- A legal hold shows only when a deletion is refused, and so do the locks of stores that have their own kind. When the
-  data refuses after the manifest went, for whatever reason, the manifest is written again: data that stays must not
-  become an orphan that no list shows.
-- A snapshot whose manifest cannot be read is deleted only by its whole id, and only where the manifest, read again now,
-  is broken beyond reading. A manifest that another version of etcd-dr wrote is not broken, and one that the store did
-  not give back may be whole: both stay.
+- Every object is checked for an object lock first. If any object is locked, nothing is deleted.
+- The manifest is deleted before the other objects. A crash therefore leaves a folder without a manifest, which
+  `sweep_uploads` cleans up. Deletion is idempotent.
+- Legal holds and vendor-specific locks are detected only when a deletion fails. If the store rejects the deletion of
+  the data, the manifest is written back so that the snapshot remains listed.
+- A snapshot with an unreadable manifest can be deleted only by its full ID, and only if a fresh read confirms that the
+  manifest is corrupt. An unknown format version or a store error does not count as corruption.
 
-The line is `removed/<snapshot id>.json` (domain/snapshots/catalogue.py).
+The removal record (`RemovedSnapshot`) is stored as `removed/<snapshot id>.json`.
 
-- It is written before the first object goes, so that nobody who reads the store in between takes the snapshot for
-  vanished; and taken back where a lock or the store keeps the snapshot.
-- Where a full store has no room for it, it would have none for the manifest either: then the data go first, and the
-  line is written once the snapshot is gone.
-- Without a key it is written all the same, for the report of that month. It proves nothing then: where signers are
-  trusted by name, the snapshot counts as vanished, until a person says that this is known.
-- Rights that only delete do not keep anything from being removed: an event says that there is no line.
+- It is written before the first deletion, so that a concurrent reader does not report the snapshot as vanished. It is
+  deleted again if the store rejects the deletion.
+- If the store is too full for the record, the manifest could not be written back either. In that case, the data is
+  deleted first and the record is written last.
+- Without a signing key, the record is still written for the monthly report. If trusted signers are configured, the
+  snapshot is then reported as vanished until a user acknowledges it.
+- If the credentials allow deleting but not writing, the snapshot is deleted and the missing record is logged.
 """
 
 from __future__ import annotations
@@ -55,15 +52,14 @@ from etcd_dr.workflows.archive import Archive, RecordReader
 from etcd_dr.workflows.snapshots.folders import list_folders
 
 _LINES_KEPT_FOR = timedelta(days=400)
-"""How long lines are kept at least: a report of the same month a year ago can still be made."""
+"""The minimum lifetime of removal records, which is long enough to report on the same month of the previous year."""
 
 
 def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin) -> None:
-    """Keep a committed snapshot from retention; an earlier pin is replaced.
+    """Protect a committed snapshot from pruning, replacing any existing pin.
 
-    The manifest is looked for after the pin was written, because retention reads the pin before it deletes the
-    manifest: the second of the two notices the first. Raises SnapshotNotFound when it is gone; then no pin stays
-    behind.
+    To detect concurrent pruning, this function checks for the manifest after writing the pin, while pruning checks for
+    the pin before deleting the manifest. Raises SnapshotNotFound and leaves no pin if the manifest is missing.
     """
     key = archive.layout.pin(snapshot_id)
     _need_manifest(archive, snapshot_id)
@@ -77,7 +73,7 @@ def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin) -> None:
 
 
 def unpin_snapshot(archive: Archive, snapshot_id: SnapshotId) -> bool:
-    """Take the pin away and return whether there was one. Raises SnapshotNotFound, ObjectLocked."""
+    """Remove a snapshot's pin and return whether it was pinned. Raises SnapshotNotFound or ObjectLocked."""
     _need_manifest(archive, snapshot_id)
     was_pinned = is_pinned(archive, snapshot_id)
     if was_pinned:
@@ -87,7 +83,7 @@ def unpin_snapshot(archive: Archive, snapshot_id: SnapshotId) -> bool:
 
 
 def is_pinned(archive: Archive, snapshot_id: SnapshotId) -> bool:
-    """Tell whether a pin is in the store now. What it says does not matter: one that does not parse is a pin."""
+    """Return whether the snapshot has a pin object in the store, even if its content is invalid."""
     return archive.size_of(archive.layout.pin(snapshot_id)) is not None
 
 
@@ -96,16 +92,16 @@ def _need_manifest(archive: Archive, snapshot_id: SnapshotId) -> None:
         raise _not_found("the snapshot does not exist or was just deleted", archive, snapshot_id)
 
 
-def _not_found(what: str, archive: Archive, snapshot_id: SnapshotId) -> SnapshotNotFound:
+def _not_found(message: str, archive: Archive, snapshot_id: SnapshotId) -> SnapshotNotFound:
     listing = f"etcd-dr snapshot list --cluster {archive.cluster}"
     return SnapshotNotFound(
-        what, subject=str(snapshot_id), next_step=hint("List the available snapshots:", ShellCommand(listing))
+        message, subject=str(snapshot_id), next_step=hint("List the available snapshots:", ShellCommand(listing))
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Lock:
-    """Why a snapshot could not be deleted. `until` is None for a legal hold, or where the store does not tell."""
+    """An object lock that prevents a snapshot's deletion. `until` is None for a legal hold or an unknown expiry."""
 
     key: str
     until: datetime | None
@@ -114,7 +110,7 @@ class Lock:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotDeletion:
-    """What became of one snapshot: deleted, or kept whole by a lock."""
+    """The result of deleting a snapshot. If `lock` is set, nothing was deleted."""
 
     snapshot_id: SnapshotId
     freed_bytes: int
@@ -128,33 +124,39 @@ class SnapshotDeletion:
 def delete_snapshot(
     archive: Archive, snapshot: Snapshot, catalogue: Catalogue, *, force: bool, by: str = ""
 ) -> SnapshotDeletion:
-    """Delete one snapshot that a person named; `by` is who did.
+    """Delete a snapshot at the request of the user `by`.
 
-    Raises UsageError for a pinned one and for the newest proven one, unless `force`; ObjectLocked when the store's
-    retention forbids it, and then nothing was deleted.
+    Unless `force` is set, raises UsageError if `check_deletable` rejects the snapshot. Raises ObjectLocked without
+    deleting anything if an object is locked.
     """
     if not force:
         check_deletable(archive, snapshot, catalogue)
-    line = line_of(snapshot, at=archive.context.clock.now(), by=by, reason="deleted on request")
-    return _delete_on_request(archive, line)
+    removal = line_of(snapshot, at=archive.context.clock.now(), by=by, reason="deleted on request")
+    return _delete_on_request(archive, removal)
 
 
 def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) -> None:
-    """Raise UsageError for a pinned snapshot, the newest proven one, and one that shows the log of changes to be wrong:
-    these need `force`."""
+    """Raise UsageError if deleting the snapshot requires `--force`.
+
+    This applies to a pinned snapshot, the newest verified snapshot, and a snapshot that marks part of the change log as
+    invalid.
+    """
     if is_pinned(archive, snapshot.id):
-        by = f" by {snapshot.pin.by}" if snapshot.pin else ""
-        by += f": {snapshot.pin.reason}" if snapshot.pin and snapshot.pin.reason else ""
+        message = "the snapshot is pinned"
+        if snapshot.pin:
+            message += f" by {snapshot.pin.by}"
+            if snapshot.pin.reason:
+                message += f": {snapshot.pin.reason}"
         raise UsageError(
-            f"the snapshot is pinned{by}",
+            message,
             subject=str(snapshot.id),
             next_step=hint(
                 "Unpin the snapshot first:",
                 ShellCommand(f"etcd-dr snapshot unpin --cluster {archive.cluster} {snapshot.id}"),
             ),
         )
-    compared = snapshot.summary.changes
-    if compared is not None and not compared.agrees:
+    comparison = snapshot.summary.changes
+    if comparison is not None and not comparison.agrees:
         raise UsageError(
             "this snapshot marks part of the change log as invalid. If you delete the snapshot, a recovery could "
             "apply the invalid changes",
@@ -176,19 +178,23 @@ def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) 
 
 
 def delete_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool, by: str = "") -> SnapshotDeletion:
-    """Delete every object of the snapshot, after `check_broken`. Raises ObjectLocked, and then nothing was deleted."""
+    """Delete a snapshot after `check_broken` confirms that its manifest is corrupt.
+
+    Raises ObjectLocked without deleting anything if an object is locked.
+    """
     reason = f"deleted on request (broken: {check_broken(archive, snapshot_id, force=force)})"
     return _delete_on_request(archive, bare_line(archive, snapshot_id, by=by, reason=reason))
 
 
 def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> str:
-    """Return what is wrong with the manifest, for a person.
+    """Confirm that a snapshot's manifest is corrupt, and return a description of the problem.
 
-    Raises UsageError where it can be read, and for a pinned one unless `force`; ManifestVersionUnknown for another
-    version's; SnapshotNotFound where there is none; StoreError when the store does not give it back.
+    Raises UsageError if the manifest is valid, or if the snapshot is pinned and `force` is not set. Raises
+    ManifestVersionUnknown for an unknown format, SnapshotNotFound if the manifest is missing, and StoreError if it
+    cannot be fetched.
     """
-    fault = _fault(archive, snapshot_id)
-    if not fault:
+    problem = _fault(archive, snapshot_id)
+    if not problem:
         raise UsageError(
             "the snapshot is not broken: its manifest is readable",
             subject=str(snapshot_id),
@@ -203,7 +209,7 @@ def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> s
             subject=str(snapshot_id),
             next_step="To delete the remaining objects despite the pin, add --force.",
         )
-    return fault
+    return problem
 
 
 def _fault(archive: Archive, snapshot_id: SnapshotId) -> str:
@@ -220,12 +226,12 @@ def _fault(archive: Archive, snapshot_id: SnapshotId) -> str:
         raise _not_found(
             "the snapshot has no manifest: its upload never completed, or it was deleted", archive, snapshot_id
         ) from error
-    is_in_place = manifest.snapshot_id == snapshot_id and manifest.cluster == archive.cluster
-    return "" if is_in_place else "the manifest belongs to another snapshot"
+    matches_location = manifest.snapshot_id == snapshot_id and manifest.cluster == archive.cluster
+    return "" if matches_location else "the manifest belongs to another snapshot"
 
 
-def _delete_on_request(archive: Archive, line: RemovedSnapshot) -> SnapshotDeletion:
-    deletion = delete_objects(archive, line)
+def _delete_on_request(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeletion:
+    deletion = delete_objects(archive, removal)
     lock = deletion.lock
     if lock is not None:
         raise ObjectLocked(
@@ -235,45 +241,51 @@ def _delete_on_request(archive: Archive, line: RemovedSnapshot) -> SnapshotDelet
             "the retention rule.",
             context={"locked_until": exact_time_document(lock.until) if lock.until else None},
         )
-    archive.emit("snapshot.deleted", level="warning", snapshot_id=line.id, reason=line.reason)
+    archive.emit("snapshot.deleted", level="warning", snapshot_id=removal.id, reason=removal.reason)
     return deletion
 
 
-def delete_objects(archive: Archive, line: RemovedSnapshot) -> SnapshotDeletion:
-    """Delete every object of a snapshot, or none of them where one is locked; `line` is what stays of it. Raises StoreError."""
+def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeletion:
+    """Delete a snapshot's objects and store its removal record.
+
+    If the snapshot is locked, nothing is deleted and the result contains the lock. Raises StoreError.
+    """
     store = archive.store
-    snapshot_id = SnapshotId.parse(line.id)
-    found = {stored.key: stored.size_bytes for stored in store.list(archive.layout.folder(snapshot_id))}
-    lock = _find_lock(store, list(found), now=line.removed_at)
+    snapshot_id = SnapshotId.parse(removal.id)
+    object_sizes = {stored.key: stored.size_bytes for stored in store.list(archive.layout.folder(snapshot_id))}
+    lock = _find_lock(store, list(object_sizes), now=removal.removed_at)
     if lock is not None:
         return SnapshotDeletion(snapshot_id, 0, lock)
+
     manifest_key = archive.layout.manifest(snapshot_id)
     data_key = archive.layout.data(snapshot_id)
     manifest = _read_manifest(archive, manifest_key)
-    has_room = write_line(archive, line)
+    has_space = write_line(archive, removal)
     try:
-        if has_room:
-            refused = _delete_decisive(store, manifest_key, data_key, manifest)
+        if has_space:
+            blocking_lock = _delete_decisive(store, manifest_key, data_key, manifest)
         else:
-            refused = _delete(store, data_key) or _delete(store, manifest_key)
+            blocking_lock = _delete(store, data_key) or _delete(store, manifest_key)
     except StoreUnreachable:
         raise
     except StoreError:
         _take_line_back(archive, snapshot_id)
         raise
-    if refused is not None:
+    if blocking_lock is not None:
         _take_line_back(archive, snapshot_id)
-        return SnapshotDeletion(snapshot_id, 0, refused)
-    for key in found:
+        return SnapshotDeletion(snapshot_id, 0, blocking_lock)
+
+    # Nothing depends on the remaining objects. If one cannot be deleted now, `sweep_uploads` retries later.
+    for key in object_sizes:
         with suppress(StoreDenied):
-            _delete(store, key)  # a proof that is held all the same is left to the sweep: nothing depends on it
-    if not has_room:
-        write_line(archive, line, is_last_try=True)
-    return SnapshotDeletion(snapshot_id, sum(found.values()))
+            _delete(store, key)
+    if not has_space:
+        write_line(archive, removal, is_last_try=True)
+    return SnapshotDeletion(snapshot_id, sum(object_sizes.values()))
 
 
 def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> Lock | None:
-    """Return the lock that ends last among the objects; listings do not tell, so each one is asked."""
+    """Return the object lock that expires last, if any. Listings omit locks, so each object is queried."""
     locks = []
     for key in keys:
         try:
@@ -286,7 +298,7 @@ def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> Lock | 
 
 
 def _read_manifest(archive: Archive, key: str) -> bytes | None:
-    """Return what would have to be written again; None where there is none, or where it is no manifest by its size."""
+    """Return the manifest's bytes for undoing its deletion, or None if it is missing or too large to be valid."""
     size_bytes = archive.size_of(key)
     if size_bytes is None or size_bytes > MAX_MANIFEST_BYTES:
         return None
@@ -296,26 +308,29 @@ def _read_manifest(archive: Archive, key: str) -> bytes | None:
 
 
 def _delete_decisive(store: ObjectStore, manifest_key: str, data_key: str, manifest: bytes | None) -> Lock | None:
-    """Delete the manifest, then the data; where these refuse, the manifest is written again. Return the lock that forbids it."""
-    refused = _delete(store, manifest_key)
-    if refused is not None:
-        return refused
+    """Delete the manifest and then the data. Return the lock that prevented this, if any.
+
+    If the store rejects the deletion of the data, the manifest is written back.
+    """
+    blocking_lock = _delete(store, manifest_key)
+    if blocking_lock is not None:
+        return blocking_lock
     failure: StoreError | None = None
     try:
-        refused = _delete(store, data_key)
+        blocking_lock = _delete(store, data_key)
     except StoreUnreachable:
         raise
     except StoreError as error:
         failure = error
-    if (refused or failure) and manifest is not None:
+    if (blocking_lock or failure) and manifest is not None:
         store.put(manifest_key, manifest, if_absent=True)
     if failure is not None:
         raise failure
-    return refused
+    return blocking_lock
 
 
 def _delete(store: ObjectStore, key: str) -> Lock | None:
-    """Delete one object; return the lock that forbids it, if one does."""
+    """Delete an object. Return the lock that prevented the deletion, or None on success."""
     try:
         store.delete(key)
     except ObjectLocked as error:
@@ -324,9 +339,9 @@ def _delete(store: ObjectStore, key: str) -> Lock | None:
 
 
 def line_of(snapshot: Snapshot, *, at: datetime, by: str, reason: str) -> RemovedSnapshot:
-    """Return the line for a snapshot that goes. Of one that nobody vouches for, what its proofs claim is not repeated."""
+    """Build a snapshot's removal record. Verification results are included only if the snapshot is trusted."""
     manifest = snapshot.manifest
-    is_believed = snapshot.vouching.is_enough
+    is_trusted = snapshot.vouching.is_enough
     return RemovedSnapshot(
         id=manifest.id,
         cluster=manifest.cluster,
@@ -337,23 +352,23 @@ def line_of(snapshot: Snapshot, *, at: datetime, by: str, reason: str) -> Remove
         reason=reason,
         revision=manifest.database.revision,
         database_bytes=manifest.database.size_bytes,
-        was_vouched_for=is_believed,
+        was_vouched_for=is_trusted,
         proofs=tuple(
             PastProof(
-                level=proof.level,
-                result=proof.result,
-                at=proof.at,
-                rto_seconds=proof.drill.rto_seconds if proof.drill is not None else None,
+                level=verification.level,
+                result=verification.result,
+                at=verification.at,
+                rto_seconds=verification.drill.rto_seconds if verification.drill is not None else None,
             )
-            for proof in (snapshot.newest_proofs.values() if is_believed else ())
+            for verification in (snapshot.newest_proofs.values() if is_trusted else ())
         ),
-        recorded_after=manifest.changes.agreed_after if manifest.changes is not None and is_believed else None,
-        late=manifest.changes.late if manifest.changes is not None and is_believed else (),
+        recorded_after=manifest.changes.agreed_after if manifest.changes is not None and is_trusted else None,
+        late=manifest.changes.late if manifest.changes is not None and is_trusted else (),
     )
 
 
 def bare_line(archive: Archive, snapshot_id: SnapshotId, *, by: str, reason: str) -> RemovedSnapshot:
-    """Return the line for a snapshot of which only the id is known."""
+    """Build a removal record from the snapshot ID alone, for a snapshot without a readable manifest."""
     return RemovedSnapshot(
         id=str(snapshot_id),
         cluster=archive.cluster,
@@ -368,13 +383,15 @@ def bare_line(archive: Archive, snapshot_id: SnapshotId, *, by: str, reason: str
     )
 
 
-def write_line(archive: Archive, line: RemovedSnapshot, *, is_last_try: bool = False) -> bool:
-    """Write the line; False: the store has no room for it. Raises StoreUnreachable; any other failure is an event, and
-    on the last try that one, too."""
+def write_line(archive: Archive, removal: RemovedSnapshot, *, is_last_try: bool = False) -> bool:
+    """Write a removal record. Return False if the store is full and the caller should retry after freeing space.
+
+    Raises StoreUnreachable. Other failures are only logged, including a full store if `is_last_try` is set.
+    """
     signatures = archive.store.signatures
     failure = None
     try:
-        archive.write(archive.layout.removed_line(SnapshotId.parse(line.id)), line)
+        archive.write(archive.layout.removed_line(SnapshotId.parse(removal.id)), removal)
     except StoreUnreachable:
         raise
     except EtcdDrError as error:
@@ -386,7 +403,7 @@ def write_line(archive: Archive, line: RemovedSnapshot, *, is_last_try: bool = F
     archive.emit(
         "removal.not_recorded" if failure else "removal.not_signed",
         level="warning",
-        snapshot_id=line.id,
+        snapshot_id=removal.id,
         error_code=failure.code if failure else None,
         reason=str(failure) if failure else "no signing key is configured, so the snapshot will be reported as missing",
     )
@@ -394,15 +411,16 @@ def write_line(archive: Archive, line: RemovedSnapshot, *, is_last_try: bool = F
 
 
 def _take_line_back(archive: Archive, snapshot_id: SnapshotId) -> None:
-    """Remove the line of a snapshot that stays after all. What cannot be removed does no harm: the snapshot is there."""
+    """Delete the removal record after a failed deletion. Errors are harmless, because the snapshot still exists."""
     with suppress(StoreError):
         archive.store.delete(archive.layout.removed_line(snapshot_id))
 
 
 def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) -> None:
-    """Record that a person knows of a snapshot that vanished, so that it is reported no more.
+    """Write a removal record for a vanished snapshot so that it is no longer reported.
 
-    Raises UsageError where nothing is known to sign with: nobody would believe the line. Raises StoreError.
+    Raises UsageError if no signing key is configured, because an unsigned record would be ignored. Raises StoreError if
+    the write fails.
     """
     if not archive.store.signatures.own_key:
         raise UsageError(
@@ -411,14 +429,14 @@ def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) 
             next_step="Run the command on a machine that has the signing key, or specify the key with --signing-key "
             "FILE.",
         )
-    line = bare_line(archive, snapshot_id, by=by, reason="acknowledged as missing")
-    archive.write(archive.layout.removed_line(snapshot_id), line)
+    removal = bare_line(archive, snapshot_id, by=by, reason="acknowledged as missing")
+    archive.write(archive.layout.removed_line(snapshot_id), removal)
     archive.emit("snapshot.vanished_acknowledged", level="warning", snapshot_id=str(snapshot_id))
 
 
 @dataclass(frozen=True, slots=True)
 class ListedLine:
-    """A line before it is read: its name says which snapshot it is about."""
+    """A removal record that has been listed but not read. The snapshot ID comes from the object's name."""
 
     snapshot_id: SnapshotId
     stored: StoreEntry
@@ -429,54 +447,56 @@ class ListedLine:
 
 
 def list_lines(archive: Archive) -> list[ListedLine]:
-    """Return the lines in order of when their snapshots were taken; what is not called like one is left out. Raises
-    StoreError."""
-    found = []
+    """List the removal records in order of snapshot time, skipping invalid names. Raises StoreError."""
+    removals = []
     folder = archive.layout.removed
     for stored in archive.store.list(folder):
         with suppress(ValueError):
-            found.append(ListedLine(SnapshotId.parse(stored.key.removeprefix(folder).removesuffix(".json")), stored))
-    return found
+            removals.append(ListedLine(SnapshotId.parse(stored.key.removeprefix(folder).removesuffix(".json")), stored))
+    return removals
 
 
 def read_lines(archive: Archive, listed: Iterable[ListedLine]) -> tuple[RemovalLine, ...]:
-    """Return these lines with who vouches for each. What turns out to be none is left out. Raises StoreError."""
+    """Read removal records and check their signatures, skipping missing or invalid records. Raises StoreError."""
     records = RecordReader(archive)
 
-    def read(line: ListedLine) -> RemovalLine | None:
+    def read(removal: ListedLine) -> RemovalLine | None:
         try:
-            found = records.read(line.stored, RemovedSnapshot)
+            loaded = records.read(removal.stored, RemovedSnapshot)
         except (ObjectMissing, ManifestInvalid):
             return None
-        is_in_place = (found.record.id, found.record.cluster) == (str(line.snapshot_id), archive.cluster)
-        return RemovalLine(found.record, found.vouching) if is_in_place else None
+        matches_location = (loaded.record.id, loaded.record.cluster) == (str(removal.snapshot_id), archive.cluster)
+        return RemovalLine(loaded.record, loaded.vouching) if matches_location else None
 
-    return tuple(line for line in records.each(read, list(listed)) if line is not None)
+    return tuple(removal for removal in records.each(read, list(listed)) if removal is not None)
 
 
 def sweep_lines(archive: Archive) -> None:
-    """Remove old lines, but for those of snapshots that another one still names: without its line such a
-    one would count as vanished. What is locked goes later. Raises StoreError where nothing can be listed."""
+    """Delete expired removal records. Raises StoreError if the listing fails.
+
+    A record is kept while a manifest references its snapshot, which would otherwise be reported as vanished. Locked
+    records are left for a later run.
+    """
     now = archive.context.clock.now()
-    old = [line for line in list_lines(archive) if now - line.stored.modified_at > _LINES_KEPT_FOR]
-    named = _named(archive) if old else frozenset()
-    for line in old:
-        if str(line.snapshot_id) not in named:
+    expired = [removal for removal in list_lines(archive) if now - removal.stored.modified_at > _LINES_KEPT_FOR]
+    referenced_ids = _named(archive) if expired else frozenset()
+    for removal in expired:
+        if str(removal.snapshot_id) not in referenced_ids:
             with suppress(StoreError):
-                archive.store.delete(line.stored.key)
+                archive.store.delete(removal.stored.key)
 
 
 def _named(archive: Archive) -> frozenset[str]:
-    """Return the ids that the manifests in the store name. Raises StoreUnreachable."""
+    """Return the IDs of the earlier snapshots that the stored manifests reference. Raises StoreUnreachable."""
     records = RecordReader(archive)
 
-    def names(stored: StoreEntry) -> list[str]:
+    def read_references(stored: StoreEntry) -> list[str]:
         try:
-            return [each.id for each in records.read(stored, Manifest).record.previous]
+            return [reference.id for reference in records.read(stored, Manifest).record.previous]
         except StoreUnreachable:
             raise
         except (StoreError, ManifestInvalid):
             return []
 
     manifests = [folder.manifest for folder in list_folders(archive)[0] if folder.manifest is not None]
-    return frozenset(chain.from_iterable(records.each(names, manifests)))
+    return frozenset(chain.from_iterable(records.each(read_references, manifests)))

@@ -1,19 +1,17 @@
-"""Remove what nobody needs any more: snapshots that the retention policy gives up, and what interrupted runs left in the store.
+"""Prunes snapshots according to the retention policy, and cleans up after interrupted uploads.
 
-1. Decide (`decide_retention`); the plan is complete before the first deletion.
-2. See that the newest proven snapshot is really there. If its data is gone or has another size, nothing is pruned:
-   what the catalogue calls proven is then no reason to delete anything.
-3. For each snapshot to be removed, oldest first: look for a pin once more, then delete it (removal.py).
-4. Remove what the log of changes needs no longer, as these snapshots are gone (`prune_changes`).
+1. Compute the complete plan (`decide_retention`) before deleting anything.
+2. Check that the data of the newest verified snapshot exists and has the expected size. If not, prune nothing.
+3. Delete the snapshots, oldest first, checking again for a pin before each deletion.
+4. Delete the change log segments that are no longer needed (`prune_changes`).
 
-A locked snapshot stays whole and is reported, not fatal. Any other refusal is kept for the end, because it may concern
-that one snapshot alone: the others are removed, and the caller raises `failure` once it has told what was done. Only a
-store that cannot be reached, or not even read, ends the run; what was deleted before is in the log, and the next run
-goes on.
+A locked snapshot is left intact and reported. Other deletion errors may affect only one snapshot, so pruning continues,
+and the caller raises `failure` after reporting the results. Pruning stops only if the store is unreachable or
+unreadable. Completed deletions are logged, and the next run deletes the rest.
 
-Of what interrupted runs left, only what lies below the snapshots of our own cluster is looked at, with names that
-etcd-dr gives, and older than the grace period: an upload under way looks exactly the same. The manifest is looked for
-once more right before the first deletion. Lines of what was removed long ago go with it.
+The cleanup considers only this cluster's snapshot folders with valid names. They must be older than the grace period,
+because an upload in progress looks the same as an interrupted one. It checks again for a manifest just before deleting
+a folder.
 """
 
 from __future__ import annotations
@@ -22,8 +20,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING
 
+from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.retention import KeptLog, SegmentRemoval, removable_segments
 from etcd_dr.domain.layout import SnapshotId
@@ -48,13 +46,10 @@ from etcd_dr.workflows.snapshots.folders import list_uncommitted, parse_folder_n
 from etcd_dr.workflows.snapshots.hidden import has_hidden_manifest
 from etcd_dr.workflows.snapshots.removal import Lock, delete_objects, is_pinned, line_of, sweep_lines
 
-if TYPE_CHECKING:
-    from etcd_dr.config.cluster import ChangesSection
-
 
 @dataclass(frozen=True, slots=True)
 class SparedSnapshot:
-    """A snapshot that was to be removed and was not: it was pinned meanwhile, or the store locks it or refuses."""
+    """A snapshot that pruning skipped because of a new pin, an object lock or a store error."""
 
     snapshot_id: SnapshotId
     reason: str
@@ -63,9 +58,10 @@ class SparedSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class RetentionOutcome:
-    """What was decided and what came of it. With `dry_run`, `removed` and `freed_bytes` say what would be.
+    """The retention plan and the result of applying it. In a dry run, the fields describe the planned deletions.
 
-    `failure` is the first refusal that was no lock: a missing right, most often. `changes` is what went of the log of changes.
+    `failure` is the first store error other than an object lock, usually a missing permission. `changes` lists the
+    deleted change log segments.
     """
 
     plan: RetentionPlan
@@ -78,8 +74,8 @@ class RetentionOutcome:
 
     @property
     def refused(self) -> tuple[SparedSnapshot, ...]:
-        """Those that the store keeps locked."""
-        return tuple(spared for spared in self.spared if spared.lock is not None)
+        """The snapshots that were skipped because of an object lock."""
+        return tuple(skipped for skipped in self.spared if skipped.lock is not None)
 
 
 def apply_retention(
@@ -91,18 +87,21 @@ def apply_retention(
     changes: ChangesSection | None = None,
     is_full: bool = False,
 ) -> RetentionOutcome:
-    """Remove what the policy does not keep and return what was done.
+    """Delete the snapshots that the policy does not retain, and return the outcome.
 
-    `is_full`: a new snapshot has no room. Where less is to be removed than the newest one takes, what the policy gives
-    up for the new one goes already, but no more than makes room: the new one may fail all the same. `changes` says how
-    long the log of changes is kept; while it is recorded, the snapshots stay that it needs. None: it is not looked at.
+    Set `is_full` if the store has no space for a new snapshot. If normal pruning would free less than the size of the
+    newest snapshot, the snapshots that the new one would replace are deleted early. Only enough are deleted to free the
+    space, because the new snapshot may still fail.
 
-    Raises SnapshotDamaged when the newest proven snapshot is not what its manifest says, StoreError when the store
-    cannot be reached or read, Cancelled (between two snapshots).
+    `changes` sets the retention of the change log. While recording is enabled, the snapshots that the log depends on
+    are retained. If `changes` is None, the log is ignored.
+
+    Raises SnapshotDamaged if the newest verified snapshot does not match its manifest, StoreError if the store is
+    unreachable or unreadable, or Cancelled between deletions.
     """
     listed = list_changes(archive) if changes is not None else []
-    kept = KeptLog(ChangeLog.of(listed), changes.keep) if changes is not None and changes.enabled else None
-    decide = partial(decide_retention, catalogue, policy, now=archive.context.clock.now(), changes=kept)
+    retained_log = KeptLog(ChangeLog.of(listed), changes.keep) if changes is not None and changes.enabled else None
+    decide = partial(decide_retention, catalogue, policy, now=archive.context.clock.now(), changes=retained_log)
     plan = decide()
     newest = catalogue.newest_proven
     if is_full and newest is not None and plan.freed_bytes < newest.stored_bytes:
@@ -112,6 +111,7 @@ def apply_retention(
         segments = removable_segments(listed, plan.kept_bases, keep=changes.keep, doubtful=doubtful_names(catalogue))
     if dry_run:
         return RetentionOutcome(plan, plan.removed, (), plan.freed_bytes, dry_run, changes=segments)
+
     if plan.removed or segments:
         _check_for_losses(archive, catalogue, plan)
     outcome = RetentionOutcome(plan, (), (), 0, dry_run)
@@ -124,27 +124,28 @@ def apply_retention(
 
 
 def _check_for_losses(archive: Archive, catalogue: Catalogue, plan: RetentionPlan) -> None:
-    """A store that loses data is no place to delete older ones from, until a person has looked at it.
+    """Raise SnapshotDamaged if the newest verified snapshot has been lost or damaged.
 
-    Where some snapshots are vouched for, the others have no say: anybody could have put them there without data.
+    Older snapshots must be kept until an administrator has investigated. If any trusted snapshots exist, untrusted
+    snapshots are ignored, because anyone with write access could store a manifest without data.
     """
     if not catalogue.snapshots:
-        catalogue = catalogue.trusting([str(each.id) for each in catalogue.unsigned])
-    proven = catalogue.newest_proven
-    counted = {each.id for each in catalogue.snapshots}
+        catalogue = catalogue.trusting([str(snapshot.id) for snapshot in catalogue.unsigned])
+    newest_verified = catalogue.newest_proven
+    trusted_ids = {snapshot.id for snapshot in catalogue.snapshots}
     for snapshot in catalogue.snapshots:
         is_lost = snapshot.was_proven and not snapshot.is_proven
-        if is_lost and (proven is None or snapshot.order > proven.order):
+        if is_lost and (newest_verified is None or snapshot.order > newest_verified.order):
             raise _nothing_pruned(archive, snapshot, snapshot.damage)
     for decision in plan.kept:
-        if decision.id in counted and any(each.code is ReasonCode.NEWEST_PROVEN for each in decision.reasons):
+        if decision.id in trusted_ids and any(reason.code is ReasonCode.NEWEST_PROVEN for reason in decision.reasons):
             newest = decision.snapshot
             expected = decision.snapshot.summary.stored_size_bytes
-            found = archive.size_of(archive.layout.data(newest.id))
-            if found is None:
+            actual = archive.size_of(archive.layout.data(newest.id))
+            if actual is None:
                 raise _nothing_pruned(archive, newest, "the snapshot data is missing from the store")
-            if found != expected:
-                raise _nothing_pruned(archive, newest, f"the snapshot data has {found} bytes, expected {expected}")
+            if actual != expected:
+                raise _nothing_pruned(archive, newest, f"the snapshot data has {actual} bytes, expected {expected}")
 
 
 def _nothing_pruned(archive: Archive, newest: Snapshot, problem: str) -> SnapshotDamaged:
@@ -161,13 +162,13 @@ def _nothing_pruned(archive: Archive, newest: Snapshot, problem: str) -> Snapsho
 def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome:
     now = archive.context.clock.now()
     removed: list[RetentionDecision] = []
-    spared: list[SparedSnapshot] = []
+    skipped: list[SparedSnapshot] = []
     freed_bytes = 0
     failure = None
     for decision in plan.removed:
         archive.context.raise_if_cancelled()
         if is_pinned(archive, decision.id):
-            spared.append(SparedSnapshot(decision.id, "pinned while pruning was in progress"))
+            skipped.append(SparedSnapshot(decision.id, "pinned while pruning was in progress"))
             continue
         reason = "; ".join(map(str, decision.reasons))
         try:
@@ -176,7 +177,7 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
             raise
         except StoreError as error:
             failure = failure or error
-            spared.append(SparedSnapshot(decision.id, error.message))
+            skipped.append(SparedSnapshot(decision.id, error.message))
             archive.emit(
                 "retention.refused",
                 level="warning",
@@ -194,7 +195,7 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
             locked_until=exact_time_document(lock.until) if lock is not None and lock.until else None,
         )
         if lock is not None:
-            spared.append(SparedSnapshot(decision.id, lock.detail, lock))
+            skipped.append(SparedSnapshot(decision.id, lock.detail, lock))
             continue
         removed.append(decision)
         freed_bytes += deletion.freed_bytes
@@ -202,23 +203,25 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
         "retention.applied",
         kept=len(plan.kept),
         removed=len(removed),
-        spared=len(spared),
+        spared=len(skipped),
         unreadable=len(plan.unreadable),
         bytes=freed_bytes,
     )
-    return RetentionOutcome(plan, tuple(removed), tuple(spared), freed_bytes, dry_run=False, failure=failure)
+    return RetentionOutcome(plan, tuple(removed), tuple(skipped), freed_bytes, dry_run=False, failure=failure)
 
 
 def _reported(pruned: PrunedChanges, policy: RetentionPolicy) -> StoreError | None:
-    """Return what kept the log from being pruned. Where no snapshot is to be removed here either, another identity
-    removes them."""
+    """Return the error from pruning the change log, or None if the retention policy is empty.
+
+    With an empty policy, deletion is assumed to be the job of a process with other credentials.
+    """
     return None if policy.is_empty else pruned.failure
 
 
 def add_how_to_make_room(
     error: EtcdDrError, cluster: str, policy: RetentionPolicy, outcome: RetentionOutcome | None = None
 ) -> None:
-    """Add to the refusal of a full store what makes room in it; `outcome` is what retention has just done about it."""
+    """Add advice on freeing space to the error for a full store. `outcome` is the result of pruning, if it ran."""
     prune = f"etcd-dr snapshot prune --cluster {cluster}"
     if policy.is_empty:
         advice = hint(
@@ -247,7 +250,7 @@ def add_how_to_make_room(
 
 @dataclass(frozen=True, slots=True)
 class Leftover:
-    """Something an interrupted run left: an unfinished upload, or (`upload` None) a folder without a manifest."""
+    """An unfinished upload or, if `upload` is None, a snapshot folder without a manifest."""
 
     name: str
     reason: str
@@ -258,9 +261,10 @@ class Leftover:
 
 @dataclass(frozen=True, slots=True)
 class SweepOutcome:
-    """What was removed (with `dry_run`: would be), what was left alone because it is young, and what is locked.
+    """The result of cleaning up interrupted uploads. In a dry run, `removed` lists the planned deletions.
 
-    `failure` is the first refusal that was no lock; what it concerns is in `kept`.
+    `retained` lists the leftovers that are too recent or could not be deleted. `failure` is the first store error other
+    than an object lock.
     """
 
     removed: tuple[Leftover, ...]
@@ -270,42 +274,45 @@ class SweepOutcome:
 
 
 def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) -> SweepOutcome:
-    """Remove stale leftovers, and lines of what was removed long ago; return what was done to the leftovers.
+    """Delete interrupted uploads that are older than `grace`, and expired removal records.
 
-    Raises StoreError when the store cannot be reached or listed.
+    Raises StoreError if the store is unreachable or cannot be listed.
     """
     now = archive.context.clock.now()
     removed: list[Leftover] = []
-    kept: list[Leftover] = []
+    retained: list[Leftover] = []
     locked: list[Leftover] = []
     failure: StoreError | None = None
     for leftover in [*_uploads(archive, now, grace), *_folders(archive, now, grace)]:
         if not leftover.is_stale:
-            kept.append(leftover)
+            retained.append(leftover)
             continue
         try:
-            is_gone = dry_run or _remove(archive, leftover)
+            is_removed = dry_run or _remove(archive, leftover)
         except ObjectLocked as error:
             locked.append(replace(leftover, reason=f"{leftover.reason}; {error.message}", locked_until=error.until))
             continue
         except StoreUnreachable:
             raise
         except StoreError as error:
-            kept.append(replace(leftover, reason=f"{leftover.reason}; {error.message}"))
+            retained.append(replace(leftover, reason=f"{leftover.reason}; {error.message}"))
             failure = failure or error
             continue
-        (removed if is_gone else kept).append(leftover)
-        if is_gone and not dry_run:
+        if not is_removed:
+            retained.append(leftover)
+            continue
+        removed.append(leftover)
+        if not dry_run:
             archive.emit("upload.swept", snapshot_id=leftover.name, reason=leftover.reason)
     if not dry_run:
         sweep_lines(archive)
-    return SweepOutcome(tuple(removed), tuple(kept), tuple(locked), failure)
+    return SweepOutcome(tuple(removed), tuple(retained), tuple(locked), failure)
 
 
 def _uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
-    top = archive.layout.snapshots
-    for upload in archive.store.unfinished_uploads(top):
-        name = upload.key.removeprefix(top).partition("/")[0]
+    prefix = archive.layout.snapshots
+    for upload in archive.store.unfinished_uploads(prefix):
+        name = upload.key.removeprefix(prefix).partition("/")[0]
         if parse_folder_name(name) is not None:
             age = now - upload.begun_at
             yield Leftover(name, f"unfinished upload, started {_ago(age)}", age > grace, upload=upload)
@@ -324,7 +331,7 @@ def _folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Left
 
 
 def _remove(archive: Archive, leftover: Leftover) -> bool:
-    """Remove one leftover; False when it turned out to be a snapshot."""
+    """Delete a leftover and return True. Return False without deleting it if the folder now has a manifest."""
     store = archive.store
     layout = archive.layout
     if leftover.upload is not None:

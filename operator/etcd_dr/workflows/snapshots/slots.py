@@ -1,18 +1,17 @@
-"""Settle which replica works on a slot of the schedule, and which snapshot is the slot's: one, whatever happens.
+"""Coordinates operator replicas so that each slot in the schedule produces only one snapshot.
 
-1. A claim is put if absent before the work begins, so that the others leave the slot alone (domain/snapshots/schedule.py).
-2. When everything but the manifest is stored, the decision is put if absent. The replica that loses removes what it
-   stored.
-3. The winner puts the manifest. Should it die in between, another replica finds the decision and puts the very same
-   manifest; should it only have been asleep, putting it again changes nothing.
+1. Before a replica starts, it writes a claim with put-if-absent. The other replicas then wait.
+2. After it has stored everything except the manifest, it writes a decision with put-if-absent. If another replica's
+   decision exists, it deletes its own upload.
+3. The winner writes the manifest. If it crashes first, another replica writes the manifest from the decision. The write
+   is idempotent, so it is safe if the winner was only paused.
 
-So two replicas may both *work* on a slot (the first was paused, and its lease went on to the second), but one snapshot
-comes of it. This needs nothing but put-if-absent. Where a store does not keep writers apart, every step looks before it
-writes, and a second snapshot of a slot is unlikely instead of impossible.
+Two replicas can work on one slot, for example if a paused replica loses its lease, but only one commits. If the store
+has no conditional writes, each step checks before it writes, and a duplicate is unlikely but possible.
 
-A decision tells others what to do in our name. Where signers are trusted by name, one that none of them signed is none,
-and gives way to the next. Where we sign, no stranger's manifest is ever finished with our key. Claims are not signed:
-who forges one keeps replicas waiting for a while, and no more.
+A decision causes other replicas to sign its manifest. If trusted signers are configured, an untrusted decision is
+ignored and replaced. A replica with a signing key never commits the manifest of an unknown signer. Claims are unsigned,
+because a forged claim only causes a limited delay. `domain/snapshots/schedule.py` defines the records.
 """
 
 from __future__ import annotations
@@ -41,19 +40,22 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.commit import put_manifest
 
 KEPT_FOR = timedelta(days=7)
-"""How long claims and decisions are kept; work that was begun half of that ago is not committed any more."""
+"""How long claims and decisions are kept. A snapshot that takes more than half of this time is not committed."""
 
 _FINISH_AFTER_SECONDS = 60.0
 _MOST_LIVES = 2
-"""A claim is waited for so many times as long as one of ours lives, whatever it says: anybody could have written it."""
-_LONGEST_LIFE = timedelta(hours=6)  # for those who know no life of their own to compare it with
+"""The maximum lifetime of a stored claim, as a multiple of the local lifetime.
+
+Claims are unsigned and may be forged.
+"""
+_LONGEST_LIFE = timedelta(hours=6)  # The limit for readers that have no configured claim lifetime.
 _SHORTEST_WAIT_SECONDS = 1.0
 _LONGEST_WAIT_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
 class Entered:
-    """The slot is ours to work on. `begun_at` is of the arbiter's steady clock."""
+    """A slot that this replica has claimed. `started_at` is a reading of the arbiter's monotonic clock."""
 
     slot: datetime
     key: str
@@ -63,7 +65,7 @@ class Entered:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """Another replica works on it, or has decided it: look again after so many seconds."""
+    """A slot that another replica is working on. The caller should check again after `seconds`."""
 
     seconds: float
     reason: str
@@ -71,14 +73,18 @@ class Waiting:
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """The slot has had its snapshot, which may have been removed since: the next one is the next slot's."""
+    """A slot whose snapshot has already been taken. It is not taken again, even if it has since been deleted."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class _FoundDecision:
-    """A decision as it was found. `is_strange`: we sign, nobody is trusted by name, and it is not signed by us."""
+    """A slot decision that was read from the store.
+
+    `has_unknown_signer` is true if this replica has a signing key, no trusted signers are configured, and the decision
+    was not signed with that key.
+    """
 
     decision: SlotDecision
     is_strange: bool
@@ -86,7 +92,10 @@ class _FoundDecision:
 
 @dataclass(slots=True, eq=False)
 class SlotArbiter:
-    """Settles the slots of one cluster; belongs to one thread at a time. `now` is a steady clock in seconds."""
+    """Claims and commits the schedule slots of one cluster.
+
+    This class is not thread-safe. `now` is a monotonic clock in seconds.
+    """
 
     archive: Archive
     now: Callable[[], float]
@@ -94,29 +103,35 @@ class SlotArbiter:
     _first_seen: dict[str, float] = field(default_factory=dict)
 
     def enter(self, slot: datetime, term: Term, *, life: timedelta) -> Entered | Waiting | Settled:
-        """Claim the slot for `life`, or say why not. Raises StoreError."""
+        """Claim the slot for `lifetime`, or report that it is busy or completed. Raises StoreError."""
         if slot != self._slot:
             self._slot = slot
             self._first_seen = {}
-        stands = self._decision(slot)
-        if stands is not None and (found := self._finish(stands, term)) is not None:
-            return found
+        existing = self._decision(slot)
+        if existing is not None and (state := self._finish(existing, term)) is not None:
+            return state
         number, claim = self._newest_claim(slot)
         if claim is not None:
-            longest = _MOST_LIVES * life.total_seconds()
-            claim = claim.replace(life_seconds=min(claim.life_seconds, longest))
+            max_lifetime_seconds = _MOST_LIVES * life.total_seconds()
+            claim = claim.replace(life_seconds=min(claim.life_seconds, max_lifetime_seconds))
             key = self._claim_key(slot, number)
-            watched = self._watched_seconds(f"{key} {claim.token}")
+            observed_seconds = self._watched_seconds(f"{key} {claim.token}")
             if claim.holder == term.holder and claim.fencing == term.fencing:
                 return Entered(slot, key, term, self.now())
-            if not claim.gives_way_to(holder=term.holder, fencing=term.fencing, watched_seconds=watched):
+            if not claim.gives_way_to(holder=term.holder, fencing=term.fencing, watched_seconds=observed_seconds):
                 return _waiting(
-                    claim.life_seconds - watched, f"{claim.holder} is taking this snapshot", of=claim.life_seconds
+                    claim.life_seconds - observed_seconds,
+                    f"{claim.holder} is taking this snapshot",
+                    of=claim.life_seconds,
                 )
         return self._claim(slot, term, number + 1, life)
 
     def decide(self, entered: Entered, manifest: Manifest) -> None:
-        """Make this the snapshot of its slot. Raises Busy when it has another one, or when the work took days."""
+        """Record this snapshot as the result of the slot.
+
+        Raises Busy if the slot already has another snapshot, or if this snapshot took more than half of
+        `CLAIM_RETENTION`.
+        """
         if self.now() - entered.begun_at > KEPT_FOR.total_seconds() / 2:
             raise Busy(
                 "the scheduled snapshot took too long. Another replica may have already completed it",
@@ -137,13 +152,13 @@ class SlotArbiter:
         try:
             self.archive.write(key, decision, if_absent=True)
         except ObjectExists as error:
-            stands = self._decision(entered.slot)
-            if stands is not None and not self._is_given_up(stands):
-                found = stands.decision
-                if found.manifest.id == manifest.id:
+            existing = self._decision(entered.slot)
+            if existing is not None and not self._is_given_up(existing):
+                winner = existing.decision
+                if winner.manifest.id == manifest.id:
                     return
                 raise Busy(
-                    f"{found.holder} already took snapshot {found.manifest.id}, which was scheduled for "
+                    f"{winner.holder} already took snapshot {winner.manifest.id}, which was scheduled for "
                     f"{exact_time_document(entered.slot)}",
                     subject=self.archive.cluster,
                     next_step="No action is required. This replica removed its duplicate upload.",
@@ -157,44 +172,47 @@ class SlotArbiter:
             self.archive.write(key, decision)
 
     def leave(self, entered: Entered) -> None:
-        """Take the claim back after a run that failed, so that another replica may try at once."""
+        """Release the claim after a failure, so that another replica can retry immediately."""
         with suppress(StoreError):
             self.archive.store.delete(entered.key)
 
     def _decision(self, slot: datetime) -> _FoundDecision | None:
-        """Return the decision that stands; None also for one that nobody vouches for, whatever it says."""
+        """Return the slot's decision, or None if it is missing or untrusted."""
         key = self.archive.layout.decision(slot)
         signatures = self.archive.store.signatures
         try:
-            found = self.archive.read(SlotDecision, key, limit_bytes=MAX_DECISION_BYTES)
+            loaded = self.archive.read(SlotDecision, key, limit_bytes=MAX_DECISION_BYTES)
         except ObjectMissing:
             return None
         except StoreUnreachable:
             raise
-        except StoreError:  # too large, say: nobody whom we trust wrote that
+        except StoreError:  # A trusted signer would not write an unreadable object, such as an oversized one.
             if signatures.are_asked_for:
                 return None
             raise
-        is_strange = bool(signatures.own_key) and not found.known_key
-        if not found.vouching.is_enough:
+        has_unknown_signer = bool(signatures.own_key) and not loaded.known_key
+        if not loaded.vouching.is_enough:
             return None
-        check_decision(found.record, subject=self.archive.store.url(key), cluster=self.archive.cluster, slot=slot)
-        return _FoundDecision(found.record, is_strange)
+        check_decision(loaded.record, subject=self.archive.store.url(key), cluster=self.archive.cluster, slot=slot)
+        return _FoundDecision(loaded.record, has_unknown_signer)
 
-    def _is_given_up(self, stands: _FoundDecision) -> bool:
-        """Whether its author has not committed it in a minute, and we must not: our key would sign what a stranger wrote."""
-        manifest = stands.decision.manifest
+    def _is_given_up(self, existing: _FoundDecision) -> bool:
+        """Return whether a decision from an unknown signer has remained uncommitted for a minute.
+
+        Such a decision must be replaced, because committing it would sign an untrusted manifest with the local key.
+        """
+        manifest = existing.decision.manifest
         return (
-            stands.is_strange
+            existing.is_strange
             and self._watched_seconds(f"decision {manifest.id}") >= _FINISH_AFTER_SECONDS
             and self.archive.size_of(self.archive.layout.manifest(manifest.snapshot_id)) is None
         )
 
     def _newest_claim(self, slot: datetime) -> tuple[int, SlotClaim | None]:
-        """Return the last claim and its number; 0 and None where there is none."""
+        """Return the number of the newest claim, or 0 if there are no claims, and the claim if it is readable."""
         folder = self.archive.layout.claims_of(slot)
-        found = [claim_number(stored.key.removeprefix(folder)) for stored in self.archive.store.list(folder)]
-        number = max((each for each in found if each is not None), default=0)
+        numbers = [claim_number(stored.key.removeprefix(folder)) for stored in self.archive.store.list(folder)]
+        number = max((candidate for candidate in numbers if candidate is not None), default=0)
         if number == 0:
             return 0, None
         key = self._claim_key(slot, number)
@@ -202,19 +220,19 @@ class SlotArbiter:
             body = self.archive.store.get(key, limit_bytes=MAX_CLAIM_BYTES)
             return number, parse_record(SlotClaim, body, subject=self.archive.store.url(key))
         except ObjectMissing:
-            return number - 1, None  # taken back just now
+            return number - 1, None  # The claim was released after the listing.
         except ManifestInvalid as error:
             self.archive.context.events.emit("slot.claim_unreadable", level="warning", reason=str(error))
-            return number, None  # whatever it was, it keeps no replica away: the decision does
+            return number, None  # Ignoring the claim is safe, because the decision prevents duplicates.
 
-    def _claim(self, slot: datetime, term: Term, number: int, life: timedelta) -> Entered | Waiting:
+    def _claim(self, slot: datetime, term: Term, number: int, lifetime: timedelta) -> Entered | Waiting:
         key = self._claim_key(slot, number)
         claim = SlotClaim(
             cluster=self.archive.cluster,
             slot=slot,
             holder=term.holder,
             fencing=term.fencing,
-            life_seconds=life.total_seconds(),
+            life_seconds=lifetime.total_seconds(),
             claimed_at=self.archive.context.clock.now(),
             token=self.archive.context.tokens.token(),
         )
@@ -231,24 +249,27 @@ class SlotArbiter:
         )
         return Entered(slot, key, term, self.now())
 
-    def _finish(self, stands: _FoundDecision, term: Term) -> Waiting | Settled | None:
-        """Make the decided snapshot exist, if it still can; None: it is not ours to finish, and the slot is free again.
+    def _finish(self, existing: _FoundDecision, term: Term) -> Waiting | Settled | None:
+        """Commit the snapshot in a stored decision if necessary, and return the state of the slot.
 
-        Another's decision is given a minute: its author is about to put the manifest, or the snapshot is being removed,
-        whose manifest goes first.
+        Returns None if the signer is unknown and the slot can be claimed again. Another replica's decision is left
+        alone for a minute, because its manifest may be about to be written, or the snapshot may be in the process of
+        being deleted.
         """
-        decision = stands.decision
-        manifest = stands.decision.manifest
+        decision = existing.decision
+        manifest = existing.decision.manifest
         layout = self.archive.layout
         snapshot_id = manifest.snapshot_id
         if self.archive.size_of(layout.manifest(snapshot_id)) is not None:
             return Settled(f"{decision.holder} took snapshot {manifest.id}")
-        watched = self._watched_seconds(f"decision {manifest.id}")
-        if decision.holder != term.holder and watched < _FINISH_AFTER_SECONDS:
-            return _waiting(_FINISH_AFTER_SECONDS - watched, f"{decision.holder} is about to commit {manifest.id}")
+        observed_seconds = self._watched_seconds(f"decision {manifest.id}")
+        if decision.holder != term.holder and observed_seconds < _FINISH_AFTER_SECONDS:
+            return _waiting(
+                _FINISH_AFTER_SECONDS - observed_seconds, f"{decision.holder} is about to commit {manifest.id}"
+            )
         if self.archive.size_of(layout.data(snapshot_id)) != manifest.stored_size_bytes:
             return Settled(f"{decision.holder} took snapshot {manifest.id}, which has since been removed")
-        if stands.is_strange:
+        if existing.is_strange:
             return None
         put_manifest(self.archive, manifest)
         self.archive.emit(
@@ -263,17 +284,27 @@ class SlotArbiter:
     def _claim_key(self, slot: datetime, number: int) -> str:
         return self.archive.layout.claims_of(slot) + claim_name(number)
 
-    def _watched_seconds(self, what: str) -> float:
-        return self.now() - self._first_seen.setdefault(what, self.now())
+    def _watched_seconds(self, record_id: str) -> float:
+        return self.now() - self._first_seen.setdefault(record_id, self.now())
 
 
 def open_claim(archive: Archive) -> SlotClaim | None:
-    """Return the claim of a snapshot that is being taken: its slot has no decision, and it still lives. Raises StoreError."""
+    """Return an unexpired claim whose slot has no decision, or None if no scheduled snapshot is in progress.
+
+    Raises StoreError.
+    """
     now = archive.context.clock.now()
     store = archive.store
-    listed = [(*stored.key.rpartition("/")[::2], stored) for stored in store.list(archive.layout.claims)]
-    decided = {folder for folder, name, _ in listed if claim_number(name) is None}
-    for folder, _, stored in listed:
+    claims = []
+    decided = set()
+    for stored in store.list(archive.layout.claims):
+        folder, _, name = stored.key.rpartition("/")
+        if claim_number(name) is None:
+            decided.add(folder)
+        else:
+            claims.append((folder, stored))
+
+    for folder, stored in claims:
         age = abs(now - stored.modified_at)
         if folder not in decided and age < _LONGEST_LIFE:
             with suppress(ObjectMissing, ManifestInvalid):
@@ -285,15 +316,15 @@ def open_claim(archive: Archive) -> SlotClaim | None:
 
 
 def sweep_claims(archive: Archive) -> None:
-    """Remove claims and decisions that are older than KEPT_FOR. Raises StoreError where they cannot be listed."""
+    """Delete claims and decisions that are older than `CLAIM_RETENTION`. Raises StoreError if the listing fails."""
     now = archive.context.clock.now()
     store = archive.store
     stale = [stored.key for stored in store.list(archive.layout.claims) if now - stored.modified_at > KEPT_FOR]
     for key in stale:
-        with suppress(StoreError):  # locked by the bucket's own retention: it goes later
+        with suppress(StoreError):  # A locked object is deleted by a later run.
             store.delete(key)
 
 
 def _waiting(seconds: float, reason: str, *, of: float = _LONGEST_WAIT_SECONDS) -> Waiting:
-    """Return a wait that ends in time, and looks now and then whether it can end sooner."""
+    """Return a bounded retry delay, so that the caller notices if the other replica finishes early."""
     return Waiting(max(_SHORTEST_WAIT_SECONDS, min(seconds, of / 4, _LONGEST_WAIT_SECONDS)), reason)

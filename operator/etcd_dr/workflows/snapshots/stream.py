@@ -1,12 +1,13 @@
-"""Move the bytes of a snapshot: from a member, into the store, and back out of it.
+"""Streams snapshot data from a member to the store, and from the store to a local file.
 
-- Nothing is stored in part: a stream counts with its trailer, an upload when it was committed, a fetched file when its
-  bytes have the digests that the manifest names.
-- What is written is read back and compared, which is the proof `stored`. An object that is missing, shorter, longer or
-  different fails it; a store that cannot be read just now leaves the question open.
-- The writer compares by a GMAC of both sides (`_Gmac`); everyone else has only the SHA-256 in the manifest.
-- An object without a manifest is no snapshot: what is stored here does not exist for anyone yet, and the sweep removes
-  it if it never does.
+Partial data is never accepted. A stream needs a valid trailing checksum, an upload must be committed, and a download
+must match the digests in the manifest.
+
+Every upload is read back, which is the `stored` verification level. A missing or different object fails the
+verification, and any other read error makes it inconclusive. The uploader compares GMAC tags (`_Gmac`). Later readers
+use the SHA-256 digest in the manifest.
+
+Uploaded data becomes a snapshot only when its manifest is written. Otherwise `sweep_uploads` deletes it.
 """
 
 from __future__ import annotations
@@ -32,8 +33,10 @@ from etcd_dr.ports.object_store import Decoder, Encoder, Write
 from etcd_dr.workflows.archive import Archive
 
 BLOCK_BYTES = 1 << 20
-"""etcd sends messages of 32 KiB; hashing, writing and compressing cost less per byte in larger blocks, and each block
-gives other threads the interpreter while it is worked on."""
+"""The block size into which etcd's 32 KiB messages are combined.
+
+Larger blocks are cheaper per byte to hash, write and compress, and these operations release the GIL.
+"""
 
 
 def receive_stream(
@@ -44,11 +47,11 @@ def receive_stream(
     context: Context,
     on_first_message: Callable[[], object] = lambda: None,
 ) -> CheckedStream:
-    """Push the blocks of an open stream to `write`, the trailer last and only when it is right.
+    """Pass a snapshot stream to `write` in blocks. The trailing checksum is written last, and only if it is valid.
 
-    `on_first_message` is called once the member has begun to send: from then on its content is fixed. Raises
-    StreamBroken for what is not a whole snapshot, Cancelled, and what the stream or `write` raises. The caller leaves
-    the stream's context.
+    `on_first_message` is called when the member starts sending, at which point the snapshot's content is fixed. The
+    caller must close the stream. Raises StreamBroken if the snapshot is incomplete or corrupt, or Cancelled. Errors
+    from the stream and from `write` are propagated.
     """
     check = StreamCheck(subject=subject)
     pending: list[bytes] = []
@@ -82,7 +85,7 @@ def receive_stream(
 
 @dataclass(frozen=True, slots=True)
 class StoredAnswer:
-    """What the object said when it was read; `digest` is None where it could not be."""
+    """The result of reading back a stored object. `digest` is None if the object's digest was not determined."""
 
     result: ProofResult
     detail: str
@@ -90,7 +93,7 @@ class StoredAnswer:
     digest: Digest | None = None
 
     def as_proof(self, *, at: datetime, plain_digest: Digest | None = None) -> Proof:
-        """Return the answer as a proof. `plain_digest` is what the stored bytes are known to hold."""
+        """Convert the result to a verification record. `plain_digest` is the digest of the decoded data, if known."""
         return Proof(
             level=ProofLevel.STORED,
             result=self.result,
@@ -105,7 +108,7 @@ class StoredAnswer:
 
 
 class _HashedChunks:
-    """The chunks of a stored object on their way to a reader, with the digest of all that passed."""
+    """An iterable that hashes and counts the bytes of a stored object as they are read."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks
@@ -119,21 +122,21 @@ class _HashedChunks:
             yield chunk
 
     def compare(self, *, digest: Digest, size_bytes: int) -> StoredAnswer:
-        """Read what is left, and compare the whole with what was written."""
+        """Consume the remaining chunks, and compare the object with the expected size and digest."""
         for _ in self:
             pass
-        found = Digest.of_sha256(self._sha256.digest())
+        actual_digest = Digest.of_sha256(self._sha256.digest())
         if self._size_bytes != size_bytes:
-            return _other_size(self._size_bytes, size_bytes, found)
-        if found != digest:
-            detail = f"the object has checksum {found}, expected {digest}"
-            return StoredAnswer(ProofResult.FAILED, detail, "stored.digest", found)
+            return _other_size(self._size_bytes, size_bytes, actual_digest)
+        if actual_digest != digest:
+            detail = f"the object has checksum {actual_digest}, expected {digest}"
+            return StoredAnswer(ProofResult.FAILED, detail, "stored.digest", actual_digest)
         return _as_written(size_bytes, digest)
 
 
-def _other_size(found_bytes: int, size_bytes: int, found: Digest | None = None) -> StoredAnswer:
-    detail = f"the object has {found_bytes} bytes, expected {size_bytes}"
-    return StoredAnswer(ProofResult.FAILED, detail, "stored.size", found)
+def _other_size(actual_bytes: int, size_bytes: int, actual_digest: Digest | None = None) -> StoredAnswer:
+    detail = f"the object has {actual_bytes} bytes, expected {size_bytes}"
+    return StoredAnswer(ProofResult.FAILED, detail, "stored.size", actual_digest)
 
 
 def _as_written(size_bytes: int, digest: Digest) -> StoredAnswer:
@@ -141,20 +144,21 @@ def _as_written(size_bytes: int, digest: Digest) -> StoredAnswer:
 
 
 def read_back(archive: Archive, key: str, *, digest: Digest, size_bytes: int, is_shown: bool = False) -> StoredAnswer:
-    """Return whether the object holds what was written. Raises Cancelled, and nothing of the store's.
+    """Read an object and compare it with the expected size and digest.
 
-    `is_shown`: the reading counts as progress of the phase that is under way.
+    Store errors are reported in the result. If `report_progress` is set, the bytes count toward the progress of the
+    current phase. Raises Cancelled.
     """
     try:
         with archive.store.read(key) as chunks:
-            passed = _HashedChunks(archive.context.follow(chunks, is_shown=is_shown))
-            return passed.compare(digest=digest, size_bytes=size_bytes)
+            hashed = _HashedChunks(archive.context.follow(chunks, is_shown=is_shown))
+            return hashed.compare(digest=digest, size_bytes=size_bytes)
     except StoreError as error:
         return unreadable(error)
 
 
 def unreadable(error: StoreError) -> StoredAnswer:
-    """Return the answer for an object that could not be read."""
+    """Convert a read error to a result, which is failed if the object is missing and inconclusive otherwise."""
     if isinstance(error, ObjectMissing):
         return StoredAnswer(ProofResult.FAILED, "the object is missing", "stored.missing")
     return StoredAnswer(ProofResult.INCONCLUSIVE, f"cannot read the object: {error.message} ({error.code})")
@@ -162,7 +166,10 @@ def unreadable(error: StoreError) -> StoredAnswer:
 
 @dataclass(frozen=True, slots=True)
 class StoredCopy:
-    """What was written, what came back, and how long both took; storing includes waiting for the stream."""
+    """An uploaded object and the result of reading it back.
+
+    `phases` contains the timings of the upload and the read-back. The upload time includes waiting for the stream.
+    """
 
     digest: Digest
     size_bytes: int
@@ -171,14 +178,15 @@ class StoredCopy:
 
 
 class _Gmac:
-    """Tells whether two sequences of bytes are equal, ten times as fast as SHA-256 (NIST SP 800-38D).
+    """A GMAC (NIST SP 800-38D) for comparing two byte streams about ten times faster than with SHA-256.
 
-    `key` is random, serves one comparison and never leaves the process. Then different bytes of up to 4 TiB have equal
-    tags with a probability below 2^-89, whoever chose them.
+    `key` must be random, used for only one comparison, and never leave the process. Two different streams of up to 4
+    TiB then have equal tags with a probability below 2^-89, even if an attacker chose them.
     """
 
     def __init__(self, key: bytes) -> None:
-        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # noqa: PLC0415 - only writers need it
+        # cryptography is slow to import, and only uploads need it.
+        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # noqa: PLC0415
 
         self._cipher = Cipher(algorithms.AES(key), modes.GCM(bytes(12))).encryptor()
         self.size_bytes = 0
@@ -193,10 +201,10 @@ class _Gmac:
 
 
 class StoreStream:
-    """Encodes blocks, uploads them, makes the object visible and reads it back; in a thread beside the receiving one.
+    """Encodes, uploads and reads back a snapshot while another thread receives it.
 
-    `may_be_visible` says, once it ended, whether our object may be in the store: also when the answer to its commit
-    was lost.
+    After `run` exits, `may_be_visible` indicates whether the uploaded object may exist in the store. It is also true if
+    the response to the commit request was lost.
     """
 
     def __init__(self, archive: Archive, key: str, *, encoder: Encoder) -> None:
@@ -211,33 +219,33 @@ class StoreStream:
         self._written = _Gmac(self._secret)
 
     def run(self, blocks: Iterable[bytes]) -> StoredCopy:
-        """Store all blocks and read them back. The upload is ended in any case."""
+        """Upload all blocks and read them back. The upload is always either committed or aborted."""
         clock = self._context.clock
-        begun = clock.monotonic()
+        started_at = clock.monotonic()
         self._upload_all(blocks)
         digest = Digest.of_sha256(self._sha256.digest())
         size_bytes = self._written.size_bytes
-        stored = clock.monotonic()
-        answer = self._read_back(digest)
-        storing = Phase("storing", stored - begun, size_bytes)
-        reading = Phase("reading back", clock.monotonic() - stored, size_bytes)
-        return StoredCopy(digest, size_bytes, answer, (storing, reading))
+        uploaded_at = clock.monotonic()
+        check = self._read_back(digest)
+        storing = Phase("storing", uploaded_at - started_at, size_bytes)
+        reading = Phase("reading back", clock.monotonic() - uploaded_at, size_bytes)
+        return StoredCopy(digest, size_bytes, check, (storing, reading))
 
     def _read_back(self, digest: Digest) -> StoredAnswer:
-        """As `read_back`: bytes that equal those that were written have their digest."""
+        """Compare the stored object with the uploaded bytes by GMAC. A match implies that `digest` also matches."""
         written = self._written
-        found = _Gmac(self._secret)
+        downloaded = _Gmac(self._secret)
         try:
             with self._archive.store.read(self._key) as chunks:
                 for chunk in self._context.follow(chunks, is_shown=False):
-                    found.update(chunk)
+                    downloaded.update(chunk)
         except StoreError as error:
             return unreadable(error)
-        if found.size_bytes != written.size_bytes:
-            return _other_size(found.size_bytes, written.size_bytes)
-        if found.tag() != written.tag():
+        if downloaded.size_bytes != written.size_bytes:
+            return _other_size(downloaded.size_bytes, written.size_bytes)
+        if downloaded.tag() != written.tag():
             return StoredAnswer(ProofResult.FAILED, "the checksum of the object does not match", "stored.digest")
-        return _as_written(found.size_bytes, digest)
+        return _as_written(downloaded.size_bytes, digest)
 
     def _upload_all(self, blocks: Iterable[bytes]) -> None:
         is_committed = False
@@ -248,7 +256,7 @@ class StoreStream:
             self._upload.commit()
             is_committed = True
         except ObjectExists:
-            self.may_be_visible = False  # what is there is another writer's
+            self.may_be_visible = False  # The existing object belongs to another writer.
             raise
         finally:
             if not is_committed:
@@ -263,7 +271,7 @@ class StoreStream:
 
 @dataclass(frozen=True, slots=True)
 class Decoded:
-    """What came out of one stored object. `broken` is the decoder's complaint where the envelope did not hold."""
+    """The result of decoding a stored snapshot. `decode_error` is set if the decoder found damaged data."""
 
     subject: str
     stored: StoredAnswer
@@ -272,7 +280,10 @@ class Decoded:
     broken: SnapshotDamaged | None = None
 
     def problem(self, manifest: Manifest) -> SnapshotDamaged | None:
-        """Return the error when this is not what the manifest describes; a changed object explains the rest."""
+        """Return an error if the data does not match the manifest, or None if it matches.
+
+        A mismatch in the stored bytes takes precedence, because it is the cause of any decoding error.
+        """
         detail = self.stored.detail
         if not self.stored.finding:
             if self.broken is not None:
@@ -296,9 +307,9 @@ class Decoded:
 def read_plain(
     archive: Archive, manifest: Manifest, write: Write, *, decoder: Decoder, what: str, is_examined: bool = False
 ) -> Decoded:
-    """Push the plain bytes of a stored snapshot to `write`, as `decode_stored`, and raise what is wrong with them.
+    """Decode a stored snapshot to `write`, and raise SnapshotDamaged if it does not match the manifest.
 
-    `what` tells a person what goes on.
+    `phase_name` labels the progress display. See `decode_stored` for the other parameters and errors.
     """
     with archive.context.phase(what, total_bytes=manifest.stored_size_bytes):
         decoded = decode_stored(archive, manifest, write, decoder=decoder, is_examined=is_examined)
@@ -315,21 +326,22 @@ def decode_stored(
     decoder: Decoder,
     is_examined: bool = False,
 ) -> Decoded:
-    """Push the plain bytes of a stored snapshot to `write` and return what became of them, unjudged.
+    """Decode a stored snapshot to `write`, and return the sizes and digests for the caller to check.
 
-    `is_examined`: whoever gets them looks at every record, so the digest of the stored bytes will do, and half a second
-    for each GB is saved.
+    Set `skip_plain_digest` if the caller validates every record. The digest of the stored bytes is then sufficient,
+    which saves about half a second per GB.
 
-    Raises StoreError, IdentityMissing, DecryptionFailed, UnsupportedFormat, Cancelled and what `write` raises. An
-    envelope that is broken is a value, and the rest of the object is read all the same: it says whose fault it is.
+    If the decoder finds damage, the error is returned in the result. The rest of the object is still read to determine
+    whether it changed in the store. Raises StoreError, IdentityMissing, DecryptionFailed, UnsupportedFormat, Cancelled
+    or an error from `write`.
     """
     key = archive.layout.data(manifest.snapshot_id)
     url = archive.store.url(key)
     sha256 = hashlib.sha256()
     plain_bytes = 0
-    broken: SnapshotDamaged | None = None
+    decode_error: SnapshotDamaged | None = None
 
-    def take(piece: bytes) -> None:
+    def hash_and_write(piece: bytes) -> None:
         nonlocal plain_bytes
         if not is_examined:
             sha256.update(piece)
@@ -341,21 +353,21 @@ def decode_stored(
         try:
             decoder.decode(
                 iter(chunks),
-                take,
+                hash_and_write,
                 stages=manifest.stages,
                 subject=url,
                 limit_bytes=manifest.database.size_bytes,
             )
         except SnapshotDamaged as error:
-            broken = error
-        answer = chunks.compare(digest=manifest.stored_digest, size_bytes=manifest.stored_size_bytes)
+            decode_error = error
+        check = chunks.compare(digest=manifest.stored_digest, size_bytes=manifest.stored_size_bytes)
     plain_digest = None if is_examined else Digest.of_sha256(sha256.digest())
-    return Decoded(url, answer, plain_digest, plain_bytes, broken)
+    return Decoded(url, check, plain_digest, plain_bytes, decode_error)
 
 
 @dataclass(frozen=True, slots=True)
 class FetchedSnapshot:
-    """A plain file with the digest that the manifest names."""
+    """A downloaded and decoded snapshot file that matches the digest in its manifest."""
 
     path: Path
     size_bytes: int
@@ -371,10 +383,11 @@ def fetch_snapshot(
     files: FileSink,
     overwrite: bool = False,
 ) -> FetchedSnapshot:
-    """Write the plain snapshot to `destination` (mode 0600), as `etcdutl snapshot restore` takes it, and return it.
+    """Download and decode a snapshot to a file (mode 0600) that `etcdutl snapshot restore` accepts.
 
-    Raises SnapshotDamaged, ObjectMissing and other StoreErrors, IdentityMissing, DecryptionFailed, UnsupportedFormat,
-    LocalStorageFull, UsageError (the file exists), Cancelled; then nothing is left at the destination.
+    Raises UsageError if the file exists and `overwrite` is not set. Also raises SnapshotDamaged, StoreError,
+    IdentityMissing, DecryptionFailed, UnsupportedFormat, LocalStorageFull or Cancelled. A failure leaves no partial
+    file.
     """
     expected_bytes = manifest.database.size_bytes
     with whole_file(files, destination, overwrite=overwrite, expected_bytes=expected_bytes) as part:

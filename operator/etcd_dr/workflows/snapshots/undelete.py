@@ -37,9 +37,9 @@ def prepare_undelete(archive: Archive) -> UndeletePlan | None:
 
 
 def undelete(archive: Archive, plan: UndeletePlan) -> None:
-    """Remove the delete markers of the planned objects.
+    """Remove the delete markers of the objects in the plan.
 
-    Raises StoreError or Cancelled. A new plan then contains the remaining objects.
+    Raises StoreError or Cancelled. To resume after a failure, create a new plan, which lists the remaining objects.
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
@@ -56,12 +56,16 @@ def undelete(archive: Archive, plan: UndeletePlan) -> None:
 
 
 def _raise_if_still_hidden(archive: Archive, bucket: BucketStore, plan: UndeletePlan) -> None:
-    """A successful request is not enough: SeaweedFS 4.48 accepts the removal of a "null" marker, and keeps it."""
+    """Check that the delete markers are gone.
+
+    SeaweedFS 4.48 reports success when asked to remove a marker with the version ID "null", but keeps the marker.
+    """
     planned_keys = {hidden.key for hidden in plan.objects}
     remaining = [hidden.key for hidden in bucket.list_hidden(archive.layout.root) if hidden.key in planned_keys]
     if remaining:
         raise StoreError(
-            f"delete markers still hide {len(remaining)} of {count(len(planned_keys), 'object')}, such as {remaining[0]}",
+            f"delete markers still hide {len(remaining)} of {count(len(planned_keys), 'object')}, "
+            f"such as {remaining[0]}",
             subject=archive.store.url(archive.layout.root),
             next_step="Stop any client that is still deleting objects, then run the command again. If the store keeps "
             "the markers, copy the previous version of each object with the store's own tools.",

@@ -1,1 +1,1 @@
-"""Upgrades of etcd: looked at before, tried out, and with a way back that is kept. None of these changes a member."""
+"""Workflows that check and rehearse etcd upgrades and preserve a rollback path. They never modify a member."""

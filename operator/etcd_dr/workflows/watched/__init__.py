@@ -1,1 +1,1 @@
-"""Backups that other tools take: found, read once, and shown or imported as snapshots."""
+"""Workflows that discover backups taken by other tools, verify them, and list or import them as snapshots."""

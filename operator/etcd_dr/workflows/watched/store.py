@@ -1,13 +1,14 @@
-"""Our own store, in which snapshots appear whose data lie in the store of another tool.
+"""Presents the backups of another tool as snapshots in the etcd-dr store.
 
-- `WatchedFiles` is the only way to the other store. It lists, looks and reads: its type has no method that could write,
-  and asks the store for no guarantees, which would be a write as well.
-- `WatchedStore` is an `ObjectStore` like any other. Everything is our own store's, except that it shows and reads the
-  object `data` of a watched snapshot. So the catalogue, verifications, drills and recoveries need not know of it.
-- Which file is which snapshot's is told by their ids alone (domain/watched/files.py), with one listing of the other store.
-- Deleting a snapshot removes our record of it. The file stays.
-- What is known beside the snapshots is in `watched.json`, which each look at the other store writes anew
-  (workflows/watched/look.py).
+`ExternalBackupFiles` is the only access to the other tool's store, and is read-only. It does not even probe the store's
+guarantees, because that requires a write.
+
+`ExternalBackupStore` serves each snapshot's `data` object from the external file and everything else from the etcd-dr
+store. The catalog, verification, drills and recovery therefore need no special handling. Files are matched to snapshots
+by ID (`domain/watched/ledger.py`), which takes one listing. Deleting a snapshot deletes only its records and leaves the
+external file.
+
+Additional state is stored in `watched.json`, which every scan rewrites (`workflows/watched/scan.py`).
 """
 
 from __future__ import annotations
@@ -34,8 +35,10 @@ from etcd_dr.workflows.archive import Archive
 
 
 class WatchedFiles:
-    """The files of another tool, below a prefix of its store. `may_grow`: they are seen while they are written, as in a
-    directory; a bucket has them whole or not at all. Safe from any thread."""
+    """Thread-safe, read-only access to another tool's backup files under a prefix.
+
+    `may_grow` is true if partially written files are visible, as in a directory. Objects in a bucket appear atomically.
+    """
 
     def __init__(self, store: ReadableStore, *, prefix: str, may_grow: bool) -> None:
         self.may_grow = may_grow
@@ -50,29 +53,29 @@ class WatchedFiles:
         return self._store.url(self._folder)
 
     def look(self) -> None:
-        """List all files anew, and remember them. Raises StoreError."""
+        """List all files and cache the listing. Raises StoreError."""
         omitted: list[str] = []
-        found = map(self._found, self._store.list(self._folder, on_omitted=omitted.append))
-        self._by_token = {file.token: file for file in found}  # replaced as a whole, so no lock is needed
+        files = map(self._found, self._store.list(self._folder, on_omitted=omitted.append))
+        self._by_token = {file.token: file for file in files}  # The assignment is atomic, so no lock is needed.
         self.omitted_count = len(omitted)
 
     @property
     def listed(self) -> tuple[FoundFile, ...]:
-        """The files as they were listed last."""
+        """The files from the most recent listing."""
         return tuple((self._by_token or {}).values())
 
     def by_token(self, token: str) -> FoundFile | None:
-        """Return a file by what it is known by, as it was listed last. Raises StoreError."""
+        """Return the file with this token, if any. Lists the store on first use, which may raise StoreError."""
         if self._by_token is None:
             self.look()
         return self.known(token)
 
     def known(self, token: str) -> FoundFile | None:
-        """Return the same without asking the store."""
+        """Return the file with this token from the cached listing, without accessing the store."""
         return (self._by_token or {}).get(token)
 
     def is_unchanged(self, file: FoundFile) -> bool:
-        """Whether it is still as it was listed: of the same size and date. Raises StoreError."""
+        """Return whether the file still has its listed size and modification time. Raises StoreError."""
         try:
             return self._found(self._store.head(self._folder + file.name)) == file
         except ObjectMissing:
@@ -91,12 +94,12 @@ class WatchedFiles:
         self._store.close()
 
     def _found(self, stored: StoreEntry) -> FoundFile:
-        written = datetime.fromtimestamp(int(stored.modified_at.timestamp()), UTC)
-        return FoundFile(stored.key.removeprefix(self._folder), stored.size_bytes, written)
+        modified_at = datetime.fromtimestamp(int(stored.modified_at.timestamp()), UTC)
+        return FoundFile(stored.key.removeprefix(self._folder), stored.size_bytes, modified_at)
 
 
 class WatchedStore:
-    """Implements ports.object_store.ObjectStore for one cluster; closes both stores."""
+    """An `ObjectStore` for one cluster that reads snapshot data from external files. Closing it closes both stores."""
 
     def __init__(self, own: ObjectStore, files: WatchedFiles, layout: ClusterLayout) -> None:
         self.files = files
@@ -116,20 +119,23 @@ class WatchedStore:
         return self._own.url(key) if file is None else self.files.url_of(file)
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        """A listing of all snapshots asks the other store first, so that what it shows is of one moment."""
+        """List the objects under `prefix`, adding a `data` entry for each external backup.
+
+        A listing of all snapshots refreshes the external files first, so that both listings are current.
+        """
         if self._layout.snapshots.startswith(prefix):
             self.files.look()
         folder = ""
         has_data = True
         for stored in self._own.list(prefix, on_omitted=on_omitted):
-            own_folder, _, name = self._split(stored.key)
-            if own_folder != folder:
-                folder = own_folder
-                has_data = not own_folder
+            entry_folder, _, name = self._split(stored.key)
+            if entry_folder != folder:
+                folder = entry_folder
+                has_data = not entry_folder
             if not has_data and name >= DATA_NAME:
                 has_data = True
-                if name != DATA_NAME and (lent := self._lent(f"{folder}/{DATA_NAME}")) is not None:
-                    yield lent
+                if name != DATA_NAME and (external_entry := self._lent(f"{folder}/{DATA_NAME}")) is not None:
+                    yield external_entry
             yield stored
 
     def head(self, key: str) -> StoreEntry:
@@ -180,14 +186,14 @@ class WatchedStore:
             self._own.close()
 
     def _split(self, key: str) -> tuple[str, str, str]:
-        """Return the folder of a snapshot of this cluster and what follows below it; empty for any other object."""
+        """Split a key into snapshot folder, separator and relative name. All are empty for keys outside a snapshot."""
         if not key.startswith(self._layout.snapshots):
             return "", "", ""
         name, slash, rest = key.removeprefix(self._layout.snapshots).partition("/")
         return (self._layout.snapshots + name, slash, rest) if slash else ("", "", "")
 
     def _file(self, key: str, *, may_list: bool = True) -> FoundFile | None:
-        """Return the other tool's file that is the data of this snapshot."""
+        """Return the external file for a snapshot's `data` key, or None if there is no such file."""
         folder, _, name = self._split(key)
         if name != DATA_NAME:
             return None
@@ -198,17 +204,18 @@ class WatchedStore:
         return self.files.by_token(token) if may_list else self.files.known(token)
 
     def _lent(self, key: str) -> StoreEntry | None:
-        """Return the object `data` as if it lay here. A lock that the other store has on it does not
-        hold our record."""
+        """Return a store entry for the external file behind a `data` key, if any.
+
+        The file's object lock is omitted, because it must not prevent the deletion of the snapshot's records.
+        """
         file = self._file(key)
         return None if file is None else StoreEntry(key, file.size_bytes, file.modified_at)
 
 
 def read_ledger(archive: Archive) -> WatchLedger | None:
-    """Return what is known beside the snapshots of a watched cluster; None: nobody has looked yet, or
-    it cannot be read any more.
+    """Return the ledger of external backups, or None if it is missing or invalid.
 
-    It decides no recovery, so a broken one is made anew. Raises StoreError when the store cannot be asked.
+    Recovery does not depend on the ledger, so the next scan can replace an invalid one. Raises StoreError.
     """
     with suppress(ObjectMissing, ManifestInvalid):
         return archive.read(WatchLedger, archive.layout.root + LEDGER_NAME).record
