@@ -30,7 +30,8 @@ from pydantic import ValidationError
 
 from etcd_dr.config.cluster import CRON_ALIASES, ClusterSection, TripwireSection, check_cron, shortest_gap
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection
-from etcd_dr.config.fields import Section, parse_duration
+from etcd_dr.config.durations import parse_duration
+from etcd_dr.config.fields import Section
 from etcd_dr.config.model import Config, LeaseSection, NotificationSection, PageSection
 from etcd_dr.config.stores import S3Section, StoreSection
 from tools.chart_schema import OTHER_NAMES, section_of, sections_with_defaults

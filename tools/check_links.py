@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from etcd_dr.adapters.manual import anchor, sections
+from etcd_dr.adapters.manual_search import anchor, sections
 
 ROOT = Path(__file__).resolve().parents[1]
 _FOLDERS = ("charts", "deploy", "docs", "operator", "tests", "tools")

@@ -17,7 +17,7 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
-from etcd_dr.config.fields import duration_text
+from etcd_dr.config.durations import duration_text
 from etcd_dr.config.model import Config
 
 from .reference import REFERENCE, descriptions, inner_model, one_line, without_none

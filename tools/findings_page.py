@@ -9,10 +9,11 @@ import re
 from collections.abc import Iterable
 
 from etcd_dr.adapters.manual import Manual
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.doctor import FORMER
 from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.health.findings.rule import ClusterRound, Code
+from etcd_dr.domain.health.findings.rule import Code
 from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
 from etcd_dr.domain.nodes.bundled_etcd import releases
 

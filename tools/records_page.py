@@ -14,18 +14,18 @@ from typing import Any, Literal
 
 from pydantic import AwareDatetime, BaseModel
 
-from etcd_dr.adapters.manual import anchor
+from etcd_dr.adapters.manual_search import anchor
 from etcd_dr.domain.changes.change_log import SegmentRecord
 from etcd_dr.domain.defragmentation import UpkeepRecord
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryLock
 from etcd_dr.domain.snapshots.catalogue import Attestation, ClusterMarker, NewestSnapshots, RemovedSnapshot
 from etcd_dr.domain.snapshots.index import IndexHead
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import Proof
-from etcd_dr.domain.snapshots.schedule import SlotClaim, SlotDecision
+from etcd_dr.domain.snapshots.slot_claims import SlotClaim, SlotDecision
 from etcd_dr.domain.watched.files import WatchLedger
 
 from .reference import REFERENCE, Model, descriptions, inner_model, one_line, without_none

@@ -10,6 +10,8 @@ separate line. Commands are indented by two spaces, and are recognized only by t
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 _COMMAND_INDENT = "  "
 
 
@@ -56,3 +58,17 @@ def truncate_hint(text: str, limit: int) -> str:
 def hint_commands(text: str) -> list[str]:
     """Return the command lines of a hint, in order."""
     return [part.text for part in hint_parts(text) if isinstance(part, ShellCommand)]
+
+
+def fill_hint(template: str, values: Mapping[str, object]) -> str:
+    """Fill in the `{placeholders}` in a hint template.
+
+    Within a command, each line of a multiline value becomes a separate command.
+    """
+    parts: list[str | ShellCommand] = []
+    for part in hint_parts(template):
+        if isinstance(part, ShellCommand):
+            parts.append(ShellCommand(part.text.format_map(values)))
+        else:
+            parts.append(part.format_map(values))
+    return hint(*parts)

@@ -18,8 +18,8 @@ from pathlib import Path
 
 from etcd_dr.adapters.context import SystemClock, steady_seconds
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.adapters.kubernetes.leases import KubernetesLeases
 from etcd_dr.adapters.kubernetes.login import open_api
-from etcd_dr.adapters.kubernetes.requests import KubernetesLeases
 from etcd_dr.domain.operator.leadership import LeaseTimings
 from etcd_dr.operator.leadership import LeaseHolder
 from fakes.context import fake_context

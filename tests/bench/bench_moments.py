@@ -37,7 +37,8 @@ from bench.processor_time import cpu_of_children
 from etcd_dr import boltdb
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
-from etcd_dr.adapters.local_files import DirectoryScratch, PartFiles
+from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection
 from etcd_dr.domain.changes.payload import PayloadWriter

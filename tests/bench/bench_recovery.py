@@ -33,7 +33,7 @@ from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.stream import fetch_snapshot
+from etcd_dr.workflows.transfer import fetch_snapshot
 from etcd_dr.workflows.watched.import_file import ImportOrder, import_file
 from fakes.context import fake_context
 from fakes.toolset import GivenToolset

@@ -13,7 +13,7 @@ import pytest
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import DecryptionFailed, IdentityMissing, SnapshotDamaged, UnsupportedFormat
-from etcd_dr.ports.object_store import Decoder, Encoder
+from etcd_dr.ports.codec import Decoder, Encoder
 from fakes.codec import FakeDecoder, FakeEncoder
 from real.peers.age_plugin import PluginKey, install
 

@@ -31,8 +31,9 @@ import yaml
 
 from etcd_dr.adapters.companions import NodeFiles
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.programs import command_line
-from etcd_dr.config import parse_config, resolve_target
+from etcd_dr.adapters.processes import command_line
+from etcd_dr.config.layers import resolve_target
+from etcd_dr.config.load import parse_config
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.plan import aside_name
 from etcd_dr.domain.snapshots.companions import CompanionLimits

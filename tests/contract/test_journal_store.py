@@ -15,7 +15,7 @@ from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.errors import Busy, JournalDamaged, ManifestVersionUnknown, UsageError
 from etcd_dr.ports.machine import JournalStore
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
+from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from fakes.clock import MORNING
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore

@@ -24,8 +24,8 @@ MADE = LeaseRecord(
 
 
 def open_leases(stack: ExitStack, kubeconfig: Path, namespace: str, *, seconds: int = 30) -> Leases:
+    from etcd_dr.adapters.kubernetes.leases import KubernetesLeases  # noqa: PLC0415 - as above
     from etcd_dr.adapters.kubernetes.login import open_api  # noqa: PLC0415 - a second of work that the fake spares
-    from etcd_dr.adapters.kubernetes.requests import KubernetesLeases  # noqa: PLC0415 - as above
 
     api = open_api(kubeconfig=kubeconfig, namespace=namespace)
     stack.callback(api.close)

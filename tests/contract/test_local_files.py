@@ -15,7 +15,8 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.local_files import DirectoryScratch, LocalScratchDirectories, MemoryScratch, PartFiles
+from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.scratch import DirectoryScratch, LocalScratchDirectories, MemoryScratch
 from etcd_dr.errors import FileExists, FileUnreadable, LocalStorageFull, UsageError
 from etcd_dr.ports.machine import ScratchSpace
 from fakes.local_files import FakeScratch

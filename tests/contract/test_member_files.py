@@ -14,7 +14,8 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles
 from etcd_dr.adapters.platforms.shell import LocalShell, Shell, SshShell, Visit
-from etcd_dr.adapters.talos.members import TalosMemberFiles, TalosNodes
+from etcd_dr.adapters.talos.member_files import TalosMemberFiles
+from etcd_dr.adapters.talos.members import TalosNodes
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.config.connections import SshSection, TalosSection
 from etcd_dr.domain.database import StoredVersions

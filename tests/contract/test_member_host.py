@@ -12,13 +12,14 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.etcd_programs import InstalledPrograms
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.local_cluster.single_member import ThrowawayMembers
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.adapters.restorer import EtcdutlRestorer
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import EtcdError, MemberUnreachable, ToolFailed, ToolMissing
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
-from etcd_dr.ports.machine import MemberHost, RestoreOrder, Restorer, RunningMember
+from etcd_dr.ports.programs import MemberHost, RestoreOrder, Restorer, RunningMember
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_section import etcd_section
 from fakes.restorer import FakeRestorer

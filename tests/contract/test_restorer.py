@@ -14,12 +14,13 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.adapters.etcd_programs import InstalledPrograms
+from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.database import DATABASE
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import Cancelled, FileUnreadable, LocalStorageFull, SnapshotDamaged, ToolMissing, UsageError
-from etcd_dr.ports.machine import RestoreOrder, Restorer
+from etcd_dr.ports.programs import RestoreOrder, Restorer
 from fakes.restorer import DAMAGED, FakeRestorer
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster

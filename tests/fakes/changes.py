@@ -16,7 +16,7 @@ from etcd_dr.domain.changes.change_log import PreviousSegment, Segment
 from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.snapshots.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.ports.object_store import Encoder
+from etcd_dr.ports.codec import Encoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.store import Recorded, store_segment
 from fakes.codec import FakeEncoder

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import DecryptionFailed, IdentityMissing, SnapshotDamaged, UnsupportedFormat
-from etcd_dr.ports.object_store import Write
+from etcd_dr.ports.codec import Write
 
 _INVERTED = bytes(255 - byte for byte in range(256))
 _HEADER = b"fake-age/1 "

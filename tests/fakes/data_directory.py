@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from etcd_dr.adapters.local_files import MemoryScratch
+from etcd_dr.adapters.scratch import MemoryScratch
 from etcd_dr.ports.etcd import KeyHistory
 from etcd_dr.workflows.objects.data_directory import find_data_directory, open_data_directory
 from fakes.bolt_file import BoltFile

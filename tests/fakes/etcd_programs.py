@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.ports.machine import EtcdProgram, ProgramName
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.ports.programs import EtcdProgram, ProgramName
 
 
 class FakePrograms:

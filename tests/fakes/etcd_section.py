@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.ports.context import Clock
 

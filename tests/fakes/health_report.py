@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.findings.evaluation import report_on
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.members.observation import Observation
 

@@ -17,7 +17,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import (
     NOT_ASKED,
     Answer,

@@ -35,15 +35,8 @@ from etcd_dr.errors import (
     StoreFull,
     StoreUnreachable,
 )
-from etcd_dr.ports.object_store import (
-    NO_SIGNATURES,
-    OnOmitted,
-    PresignedUrl,
-    Signatures,
-    StoreEntry,
-    StoreGuarantees,
-    UnfinishedUpload,
-)
+from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
 BEGINNING = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
 

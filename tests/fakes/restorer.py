@@ -8,10 +8,10 @@ from __future__ import annotations
 import shutil
 from collections.abc import Sequence
 
-from etcd_dr.domain.cluster import EtcdVersion, choose_version
+from etcd_dr.domain.etcd_version import EtcdVersion, choose_version
 from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, SnapshotDamaged, ToolMissing, UsageError
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.machine import RestoreOrder
+from etcd_dr.ports.programs import RestoreOrder
 
 DAMAGED = b"damaged"
 

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from etcd_dr.config.model import TrustSection
 from etcd_dr.config.stores import StoreSection
-from etcd_dr.ports.object_store import Signatures
+from etcd_dr.ports.signatures import Signatures
 from etcd_dr.wiring import open_store
 from fakes.context import fake_context
 

@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from etcd_dr import boltdb
-from etcd_dr.domain.cluster import EtcdVersion, choose_version
 from etcd_dr.domain.database import key_of
+from etcd_dr.domain.etcd_version import EtcdVersion, choose_version
 from etcd_dr.errors import MemberUnreachable, RevisionUnavailable, ToolMissing
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.machine import RunningMember
+from etcd_dr.ports.programs import RunningMember
 from fakes.etcd import FakeCluster, FakeEtcdConnector, named_member
 from fakes.etcd_admin import FakeAdminConnector
 from fakes.etcd_history import Record

@@ -6,16 +6,18 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import TalosFleet
 from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
-from etcd_dr.ports.machine import FileSink, MemberHost, Restorer, ScratchDirectories, ScratchSpace
-from etcd_dr.ports.object_store import Decoder, Encoder, ObjectStore
+from etcd_dr.ports.machine import FileSink, ScratchDirectories, ScratchSpace
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.programs import MemberHost, Restorer
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.companions import CompanionOrder
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
-from etcd_dr.workflows.snapshots.companions import CompanionOrder
-from etcd_dr.workflows.snapshots.expectations import KeyFiles
+from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.context import fake_context
 
 _NOT_GIVEN: Any = None

@@ -31,7 +31,8 @@ from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.objects.wal_replay import KeyStates, follow
 from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, rewritten
 from etcd_dr.domain.records import canonical_json, parse_record
-from etcd_dr.domain.write_ahead_log import read_log_file, read_request
+from etcd_dr.domain.wal_requests import read_request
+from etcd_dr.domain.write_ahead_log import read_log_file
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError, SnapshotDamaged
 from etcd_dr.workflows.changes.read import read_segment
 from etcd_dr.workflows.changes.store import Recorded, store_segment

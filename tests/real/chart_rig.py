@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from etcd_dr.config import parse_config
+from etcd_dr.config.load import parse_config
 
 PROJECT = Path(__file__).resolve().parents[2]
 CHART = PROJECT / "charts" / "etcd-dr"

@@ -29,7 +29,7 @@ import psutil
 import zstandard
 
 from etcd_dr import __version__
-from etcd_dr.adapters.local_cluster import LocalAuthority
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.adapters.programs import log_tail, start_child
 from real.doc_blocks import code_blocks
 from real.kubeadm.machines import Network, wait_for

@@ -17,19 +17,20 @@ from typing import Any
 
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
-from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
+from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection, S3Section
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.choosing import select_moment
-from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import HashKv
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.errors import EtcdError
-from etcd_dr.ports.machine import RestoreOrder
 from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.programs import RestoreOrder
 from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.etcd_section import etcd_section

@@ -14,7 +14,7 @@ from typing import Any
 
 import pexpect
 
-from etcd_dr.adapters.programs import find_process, runs_etcd_on
+from etcd_dr.adapters.processes import find_process, runs_etcd_on
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import PATIENT

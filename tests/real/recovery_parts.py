@@ -6,12 +6,13 @@ from pathlib import Path
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
+from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
 from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
+from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
 from fakes.toolset import GivenToolset
 from real.snapshot_rig import SnapshotRig

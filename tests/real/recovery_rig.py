@@ -21,10 +21,11 @@ from typing import Any, Self
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.platforms.local import open_local
-from etcd_dr.adapters.programs import find_process, runs_etcd_on
+from etcd_dr.adapters.processes import find_process, runs_etcd_on
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection
-from etcd_dr.domain.cluster import EtcdVersion, MemberStatus, id_text
+from etcd_dr.domain.cluster import MemberStatus, id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, Statement
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, Way
 from etcd_dr.domain.recovery.journal import Facts, JournalProgress, RecoveryState
@@ -36,7 +37,7 @@ from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
-from etcd_dr.workflows.recovery.journal import OnEntry, StoreJournal
+from etcd_dr.workflows.journal.store import OnEntry, StoreJournal
 from etcd_dr.workflows.recovery.plan import (
     AssessPorts,
     PlanAuthor,

@@ -17,25 +17,26 @@ import pyrage
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.adapters.local_files import DirectoryScratch, PartFiles
+from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.companions import CompanionOrder
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, MemberGuard, SnapshotHooks
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.companions import CompanionOrder
-from etcd_dr.workflows.snapshots.stream import FetchedSnapshot, fetch_snapshot
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
+from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 from fakes.etcd_section import etcd_section
 from fakes.events import RecordingEvents, RecordingProgress
 from fakes.toolset import GivenToolset

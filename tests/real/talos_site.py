@@ -11,9 +11,9 @@ from typing import Any
 
 import yaml
 
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from fakes.until import settled
 from real.operator_process import OperatorUnderTest
 from real.peers.talos import Machine, TalosDouble

@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from etcd_dr import __version__
-from etcd_dr.config import parse_config
+from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import PageSection
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from etcd_dr.adapters.kubernetes.leases import KubernetesLeases
 from etcd_dr.adapters.kubernetes.login import open_api
-from etcd_dr.adapters.kubernetes.requests import KubernetesLeases
 from etcd_dr.domain.operator.leadership import LeaseRecord
 from real.chart_rig import CHART, KUBEADM, PODS, PROJECT, Chart
 from real.kubeadm.machines import wait_for

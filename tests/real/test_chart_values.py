@@ -13,7 +13,7 @@ from unittest.mock import ANY
 import pytest
 import yaml
 
-from etcd_dr.config import parse_config
+from etcd_dr.config.load import parse_config
 from real.chart_rig import ALONE, CHART, EVERYTHING, KUBEADM, TALOS, Chart, Said
 from rows import rows
 

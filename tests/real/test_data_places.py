@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.node import ShellNode
-from etcd_dr.adapters.platforms.settings import READ_CONFIG
 from etcd_dr.adapters.platforms.shell import LocalShell, Visit
 from etcd_dr.domain.nodes.etcd import Launch, MissingDisk
 from etcd_dr.errors import NodeDenied, NodeFault

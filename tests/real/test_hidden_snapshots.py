@@ -15,7 +15,7 @@ import pytest
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.retention import sweep_uploads
+from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.context import fake_context
 from fakes.signers import Person
 from real.etcd_command_line import etcdctl_environment

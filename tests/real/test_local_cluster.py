@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from etcd_dr.adapters.local_cluster import LocalAuthority
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.errors import MemberUnreachable, TlsRefused
 from real.peers.local_cluster import EtcdBinaries, EtcdGateway, LocalCluster, encoded
 

@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.errors import EtcdError, MemberUnreachable

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.schedule import MAX_DECISION_BYTES, SlotDecision
+from etcd_dr.domain.snapshots.slot_claims import MAX_DECISION_BYTES, SlotDecision
 from real.kube_site import KubeSite, make_site
 from real.operator_process import STALLS_AFTER, OperatorUnderTest, operator_settings, stalling
 from real.peers.local_cluster import LocalCluster, stand_still

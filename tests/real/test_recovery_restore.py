@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.programs import find_process, runs_etcd_on
+from etcd_dr.adapters.processes import find_process, runs_etcd_on
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.recovery.candidate import PlanOptions, Way
 from etcd_dr.domain.recovery.journal import RecoveryState

@@ -15,7 +15,7 @@ from urllib.error import HTTPError
 import pytest
 import yaml
 
-from etcd_dr.adapters.programs import find_process
+from etcd_dr.adapters.processes import find_process
 from fakes.node_keys import NodeKey
 from real.etcd_command_line import etcdctl_environment
 from real.kubeadm.machines import wait_for

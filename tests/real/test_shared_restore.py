@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
-from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.ports.machine import RestoreOrder
+from etcd_dr.adapters.etcd_programs import InstalledPrograms
+from etcd_dr.adapters.restorer import EtcdutlRestorer
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.ports.programs import RestoreOrder
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 

@@ -31,7 +31,7 @@ from etcd_dr.errors import (
     StoreUnreachable,
     StreamBroken,
 )
-from etcd_dr.workflows.snapshots.retention import SweepOutcome, sweep_uploads
+from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from real.etcd_command_line import command_line

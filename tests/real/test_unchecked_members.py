@@ -6,7 +6,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.errors import TlsRefused
 from fakes.etcd_section import authority_in
 from real.etcd_command_line import command_line

@@ -18,7 +18,7 @@ from etcd_dr.adapters.local_cluster.single_member import IsolatedEtcds
 from etcd_dr.domain.health.upgrade_survey import SETTINGS
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.nodes.releases import Written
+from etcd_dr.domain.nodes.removed_settings import Written
 from etcd_dr.errors import LocalStorageFull, MemberUnreachable, ToolFailed
 from real.kubeadm.machines import wait_for
 from real.member_log import change_member, new_member, wait_until_ended

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.yaml_text import yaml_text
 from fakes.backup_files import zipped

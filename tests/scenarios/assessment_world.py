@@ -16,7 +16,8 @@ from functools import cached_property, partial
 from typing import Any
 
 from etcd_dr.domain.changes.change_log import SegmentName
-from etcd_dr.domain.cluster import EtcdVersion, id_text
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.members.observation import Answer, Certificate, CertificateRole, ClockReading
 from etcd_dr.domain.nodes.distributions import K3S, Server

@@ -8,10 +8,11 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from etcd_dr.adapters.local_files import LocalScratchDirectories, PartFiles
-from etcd_dr.config import Target
+from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection, ObjectivesSection, RetentionSection, ScheduleSection
 from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofOrigin
 from etcd_dr.errors import StoreFull
 from etcd_dr.operator.controller import ClusterController, first_state

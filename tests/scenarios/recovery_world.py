@@ -33,11 +33,12 @@ from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, facts_of
 from etcd_dr.domain.recovery.planner import make_plan
 from etcd_dr.errors import Cancelled, EtcdDrError, StepFailed
-from etcd_dr.ports.machine import JournalStore, RestoreOrder
-from etcd_dr.workflows.recovery.journal import MirroredJournal, OnEntry, StoreJournal
+from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.programs import RestoreOrder
+from etcd_dr.workflows.companions import CompanionOrder
+from etcd_dr.workflows.journal.store import MirroredJournal, OnEntry, StoreJournal
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
-from etcd_dr.workflows.snapshots.companions import CompanionOrder
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
 from fakes.clock import MORNING
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode

@@ -14,7 +14,8 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.config import parse_config, resolve_all
+from etcd_dr.config.layers import resolve_all
+from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
@@ -30,8 +31,9 @@ from etcd_dr.operator.requests import RequestParts
 from etcd_dr.operator.status import StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Term
-from etcd_dr.wiring.session import Choice, Look, Session
+from etcd_dr.wiring.session import ConfiguredSessionDependencies
 from etcd_dr.workflows.recovery.plan import Survey, propose_recovery
+from etcd_dr.workflows.recovery.session import Choice, Look, Session
 from etcd_dr.workflows.recovery.work import RecoveryPorts
 from fakes.leadership import FakeLeadership
 from fakes.request_api import FakeRequestApi
@@ -139,7 +141,16 @@ class RequestedRecovery(RecoveryWorld):
     @contextmanager
     def _session(self, context: Context) -> Iterator[Session]:
         [target], state = resolve_all(parse_config(_CONFIG, {}, subject="test")), self.directory / self.volume
-        self.session = WorldSession(target, self.store, self.layout, self.plane, context, state, world=self)
+        self.session = WorldSession(
+            target,
+            self.store,
+            self.layout,
+            self.plane,
+            context,
+            state,
+            world=self,
+            dependencies=ConfiguredSessionDependencies(),
+        )
         yield self.session
 
     @property

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr import errors
-from etcd_dr.adapters.local_files import MemoryScratch
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
+from etcd_dr.adapters.scratch import MemoryScratch
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from fakes.codec import FakeDecoder
 from fakes.etcd import FakeEtcdConnector, FakeEtcdMember, FakeMember
 from rows import bend

@@ -18,8 +18,8 @@ from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.errors import ConfigError, FileUnreadable, IdentityMissing, SnapshotDamaged, StoreFull, UsageError
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.machine import GatheredFiles
-from etcd_dr.workflows.snapshots.companions import CompanionOrder, check_companions, extract_companions, read_companions
-from etcd_dr.workflows.snapshots.expectations import KeyFiles
+from etcd_dr.workflows.companions import CompanionOrder, check_companions, extract_companions, read_companions
+from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.removal import delete_objects, line_of
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot

@@ -14,13 +14,14 @@ import pytest
 from etcd_dr import errors
 from etcd_dr.adapters.companions import LocalFiles
 from etcd_dr.adapters.kubernetes.encryption import read_keys
-from etcd_dr.adapters.local_files import LocalScratchDirectories, PartFiles
+from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
-from etcd_dr.workflows.snapshots.expectations import KeyFiles
+from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.changes import RecordedLog
 from fakes.codec import FakeDecoder
 from fakes.restorer import FakeRestorer

@@ -21,11 +21,12 @@ from etcd_dr.domain.snapshots.catalogue import Attestation, NewestSnapshots
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot
 from etcd_dr.domain.snapshots.pin import KeyFall, Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofName, ProofResult
-from etcd_dr.ports.object_store import NoSignatures, ObjectStore, StoreEntry
+from etcd_dr.ports.object_store import ObjectStore, StoreEntry
+from etcd_dr.ports.signatures import NoSignatures
 from etcd_dr.workflows.archive import Archive, ReadRecord
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.removal import acknowledge_vanished, bare_line, delete_snapshot, list_lines, read_lines
-from etcd_dr.workflows.snapshots.retention import sweep_uploads
+from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.catalogue import moment, snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context

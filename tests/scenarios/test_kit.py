@@ -19,19 +19,20 @@ import pytest
 
 from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.adapters.manual import Manual
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.distributions import K3S, Server
-from etcd_dr.domain.readiness.kit import KitArchive, KitCheck, KitFacts, KitFile, KitResult, recovery_page, worst
+from etcd_dr.domain.readiness.kit import KitArchive, KitCheck, KitFacts, KitFile, KitResult, worst
+from etcd_dr.domain.readiness.recovery_page import recovery_page
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, needed_keys
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, TopologyMember
 from etcd_dr.errors import EtcdDrError, NodeUnreachable, StoreMisconfigured, StoreUnreachable, ToolFailed, UsageError
 from etcd_dr.hints import hint_commands
-from etcd_dr.ports.machine import StartedProgram
+from etcd_dr.ports.programs import StartedProgram
+from etcd_dr.workflows.journal.lock import lock_key
 from etcd_dr.workflows.nodes.access import check_node_access
 from etcd_dr.workflows.readiness.kit import KitPorts, check_files, check_kit, make_kit
-from etcd_dr.workflows.recovery.status import lock_key
 from fakes.changes import RecordedLog
 from fakes.clock import MORNING
 from fakes.codec import FakeDecoder, FakeEncoder

@@ -12,7 +12,7 @@ from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
 from etcd_dr.errors import StoreDenied
-from etcd_dr.workflows.recovery.status import acquire_lock
+from etcd_dr.workflows.journal.lock import acquire_lock
 from scenarios.operator_world import OperatorWorld
 from scenarios.recovery_world import ALICE, RecoveryWorld
 

@@ -14,8 +14,8 @@ from etcd_dr.domain.recovery.assessing import assess
 from etcd_dr.domain.recovery.assessment import Assessment, Gathered, QuorumStatus
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberTimeout, UsageError
+from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.recovery.plan import facts_for
-from etcd_dr.workflows.recovery.status import acquire_lock
 from fakes.clock import MORNING
 from rows import bend, rows
 from scenarios.assessment_rows import Lacks, Look, Row

@@ -12,7 +12,7 @@ from etcd_dr.domain.recovery.candidate import LostFiles
 from etcd_dr.domain.recovery.plan import KUBELET_LOGIN, aside_name
 from etcd_dr.domain.recovery.steps import LiftFence, PutCompanions, ReplaceFiles, StartEtcd
 from etcd_dr.errors import AccessDenied, StepFailed, ToolFailed, UsageError
-from etcd_dr.workflows.snapshots.companions import (
+from etcd_dr.workflows.companions import (
     CompanionOrder,
     choose_files,
     find_missing_companions,

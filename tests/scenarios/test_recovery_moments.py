@@ -29,10 +29,11 @@ from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
 from etcd_dr.paste import Paste
-from etcd_dr.ports.object_store import Decoder
-from etcd_dr.wiring.session import NO_CHOICE, Choice, Look, Session
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.recovery.plan import LogReader, PlanAuthor, Survey, plan_recovery, propose_recovery, read_log
+from etcd_dr.workflows.recovery.log_reader import LogReader
+from etcd_dr.workflows.recovery.plan import PlanAuthor, Survey, plan_recovery, propose_recovery, read_log
+from etcd_dr.workflows.recovery.session import NO_CHOICE, Choice, Look, Session
 from fakes.change_log import compared
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder

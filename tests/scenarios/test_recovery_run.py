@@ -30,10 +30,11 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint, hint_commands
-from etcd_dr.ports.object_store import Encoder
+from etcd_dr.ports.codec import Encoder
 from etcd_dr.workflows.clusters import read_marker
+from etcd_dr.workflows.journal.lock import acquire_lock
+from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.recovery.run import abort_recovery, run_plan
-from etcd_dr.workflows.recovery.status import acquire_lock, read_recoveries, read_recovery
 from etcd_dr.workflows.recovery.work import RecoveryStepDependencies
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from fakes.signers import Person, signatures_of

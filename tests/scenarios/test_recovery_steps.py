@@ -29,9 +29,9 @@ from etcd_dr.errors import (
     StepFailed,
     VerificationFailed,
 )
+from etcd_dr.workflows.journal.store import Recorder
 from etcd_dr.workflows.recovery import cluster_steps
 from etcd_dr.workflows.recovery.executor import PROCEDURES
-from etcd_dr.workflows.recovery.journal import Recorder
 from etcd_dr.workflows.recovery.work import Work
 from fakes.etcd import FakeEtcdMember, FakeMember
 from scenarios.recovery_world import ALICE, RecoveryWorld

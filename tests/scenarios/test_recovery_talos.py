@@ -37,11 +37,11 @@ from etcd_dr.errors import (
     StepFailed,
     VerificationFailed,
 )
+from etcd_dr.workflows.journal.status import read_recovery
+from etcd_dr.workflows.journal.store import Recorder
 from etcd_dr.workflows.recovery import member_steps, talos_steps
 from etcd_dr.workflows.recovery.cluster_steps import await_members
-from etcd_dr.workflows.recovery.journal import Recorder
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
-from etcd_dr.workflows.recovery.status import read_recovery
 from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts, Work
 from fakes.etcd import FakeCluster, FakeMember
 from fakes.etcd_admin import FakeAdminConnector

@@ -32,7 +32,7 @@ from etcd_dr.workflows.snapshots.removal import (
     read_lines,
     unpin_snapshot,
 )
-from etcd_dr.workflows.snapshots.retention import SweepOutcome, sweep_uploads
+from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
 from fakes.catalogue import moment, snapshot
 from fakes.object_store import FakeObjectStore
 from rows import bend, rows

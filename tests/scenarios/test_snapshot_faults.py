@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.local_files import MemoryScratch
+from etcd_dr.adapters.scratch import MemoryScratch
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.errors import (
     Cancelled,

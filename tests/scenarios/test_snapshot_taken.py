@@ -13,8 +13,8 @@ from etcd_dr import boltdb
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import Busy, Cancelled
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.snapshots.database import LiveHash, PlainFile, prove_consistent

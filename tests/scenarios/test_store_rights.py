@@ -6,7 +6,7 @@ import re
 from datetime import timedelta
 from pathlib import Path
 
-from etcd_dr.workflows.snapshots.retention import sweep_uploads
+from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.object_store import FakeObjectStore
 from scenarios.recovery_world import RecoveryWorld
 from scenarios.world import World

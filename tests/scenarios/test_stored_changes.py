@@ -16,7 +16,8 @@ from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy
 from etcd_dr.errors import StoreDenied, StoreError, UsageError
-from etcd_dr.ports.object_store import NO_SIGNATURES, StoreEntry
+from etcd_dr.ports.object_store import StoreEntry
+from etcd_dr.ports.signatures import NO_SIGNATURES
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes, read_change_log
 from etcd_dr.workflows.changes.record import find_recorded_end

@@ -13,17 +13,17 @@ import pytest
 
 from etcd_dr.adapters.companions import NodeFiles
 from etcd_dr.adapters.kubernetes.encryption import parse_encryption_config, read_keys
-from etcd_dr.config import Target
+from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.candidate import LostFiles
 from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.recovery.planner import make_plan
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.workflows.companions import CompanionOrder, choose_files, read_companions
 from etcd_dr.workflows.nodes.compare import Surroundings, compare_surroundings
 from etcd_dr.workflows.recovery.plan import PlanAuthor
-from etcd_dr.workflows.snapshots.companions import CompanionOrder, choose_files, read_companions
-from etcd_dr.workflows.snapshots.expectations import KeyFiles
+from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
 from fakes.codec import FakeDecoder
 from fakes.control_plane import FakeControlPlane

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.defragmentation import Defragmentation, UpkeepRecord
-from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.members.observation import MemberMetrics
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.thresholds import Thresholds
@@ -20,12 +20,12 @@ from etcd_dr.domain.upkeep.plan import NodeLimits
 from etcd_dr.errors import Cancelled, MemberTimeout, MemberUnreachable, StoreUnreachable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Term
+from etcd_dr.workflows.defragmentation_record import read_upkeep, write_upkeep
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
-from etcd_dr.workflows.recovery.status import acquire_lock
+from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
 from etcd_dr.workflows.upkeep.defragment import Defragmenter, UpkeepPorts
-from etcd_dr.workflows.upkeep.record import read_upkeep, write_upkeep
 from fakes.clock import UnhurriedClock
 from fakes.leadership import FakeLeadership
 from rows import rows

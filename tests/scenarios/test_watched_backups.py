@@ -14,9 +14,9 @@ from typing import Any
 import zstandard
 
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
-from etcd_dr.config import Target
 from etcd_dr.config.cluster import ObjectivesSection, WatchSection
 from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.readiness.report import Month

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from etcd_dr.domain.clock_skew import ago, believed, likely_wrong, table_age, time_since
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, judge_rpo
 from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy, decide_retention
@@ -13,7 +14,6 @@ from etcd_dr.domain.snapshots.judgement import judge_age, judge_clock, judge_dri
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.schedule import CronSchedule, drill_is_due, next_run
 from etcd_dr.domain.snapshots.selection import Latest, select
-from etcd_dr.domain.text import ago, believed, likely_wrong, table_age, time_since
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from fakes.catalogue import catalogue_of, moment, snapshot, with_proof

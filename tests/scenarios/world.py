@@ -25,17 +25,17 @@ from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
+from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.object_store import Decoder, Encoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, MemberGuard, SnapshotHooks
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.stream import FetchedSnapshot, fetch_snapshot
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
+from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 from fakes.change_feed import FakeChangeFeeds
 from fakes.clock import MORNING, CountingTokens, FakeClock
 from fakes.codec import FakeDecoder, FakeEncoder

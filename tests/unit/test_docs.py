@@ -20,8 +20,8 @@ from etcd_dr.adapters.manual import Manual
 from etcd_dr.cli import program
 from etcd_dr.cli.process import Process
 from etcd_dr.commands import ROOT as PROGRAM
-from etcd_dr.config import Config
 from etcd_dr.config.cluster import ClusterSection
+from etcd_dr.config.model import Config
 from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.validation_messages import mistakes
 from etcd_dr.errors import UsageError

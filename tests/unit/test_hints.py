@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import io
 
-from etcd_dr.cli.output import FailureReport, Screen, facts, hint_block, hint_cell, rendered
+from etcd_dr.cli.error_reporting import FailureReport
+from etcd_dr.cli.output import Screen, facts, hint_block, hint_cell, rendered
 from etcd_dr.errors import StoreDenied
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts, truncate_hint
 

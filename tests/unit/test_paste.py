@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from etcd_dr.cli.operator import for_the_pod
+from etcd_dr.cli.request import for_the_pod
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.operator.requests import Request, RequestKind
 from etcd_dr.hints import ShellCommand, hint

@@ -11,15 +11,15 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from etcd_dr.adapters.connections import read_tls_material
-from etcd_dr.adapters.local_files import DirectoryScratch, MemoryScratch
 from etcd_dr.adapters.member_probe import HttpMemberProbe
+from etcd_dr.adapters.scratch import DirectoryScratch, MemoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.adapters.stores.s3 import S3ObjectStore
-from etcd_dr.config import Target
 from etcd_dr.config.cluster import RetentionSection, ScheduleSection, SnapshotSection
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
 from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import ConfigError
 from etcd_dr.wiring import layout_of, open_store

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Literal, TextIO
 
-from etcd_dr.domain.text import MOST_SKEW
+from etcd_dr.domain.clock_skew import MOST_SKEW
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Level
 

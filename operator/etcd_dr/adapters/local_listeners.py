@@ -9,7 +9,7 @@ from pathlib import Path, PurePath
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.connections import Endpoint
-from etcd_dr.adapters.programs import command_lines
+from etcd_dr.adapters.processes import command_lines
 from etcd_dr.domain.nodes.distributions import server_started_by
 
 _CLIENT_PORT = 2379
@@ -48,7 +48,7 @@ def _is_here(host: str) -> bool:
 
 def _pages_of(pid: int, command: tuple[str, ...], *, port: int) -> list[str]:
     """Return the HTTP-only listen URLs of an etcd process, or an empty list if its client port is not `port`."""
-    from etcd_dr.adapters.platforms.settings import ConfigFile, EtcdSettings  # noqa: PLC0415 - loads yaml
+    from etcd_dr.adapters.etcd_settings import ConfigFile, EtcdSettings  # noqa: PLC0415 - loads yaml
 
     def read(path: str) -> bytes:
         file = Path(f"/proc/{pid}/{path}")

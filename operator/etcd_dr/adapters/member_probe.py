@@ -25,13 +25,11 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
 
+from etcd_dr.adapters.connection_diagnosis import HUNG_UP
 from etcd_dr.adapters.connections import (
-    HUNG_UP,
     Endpoint,
     accepting_context,
-    as_now,
     described,
-    locate,
     parse_endpoint,
     read_certificates,
     read_tls_material,
@@ -48,6 +46,7 @@ from etcd_dr.adapters.member_pages import (
     read_metrics,
     read_versions,
 )
+from etcd_dr.adapters.member_routing import as_now, locate
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.members.observation import (
     NOT_ASKED,

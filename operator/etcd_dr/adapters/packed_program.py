@@ -23,12 +23,15 @@ from typing import IO, cast
 import zstandard
 
 from etcd_dr import __version__
-from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
-from etcd_dr.adapters.local_files import OTHER_SCRATCH_DIR, told_when_full
+from etcd_dr.adapters.etcd_programs import InstalledPrograms
+from etcd_dr.adapters.local_files import told_when_full
+from etcd_dr.adapters.restorer import EtcdutlRestorer
+from etcd_dr.adapters.scratch import OTHER_SCRATCH_DIR
 from etcd_dr.domain.readiness.kit import KitArchive
 from etcd_dr.errors import FileUnreadable, ToolFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.machine import ScratchDirectories, StartedProgram
+from etcd_dr.ports.machine import ScratchDirectories
+from etcd_dr.ports.programs import StartedProgram
 
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 _NAME = re.compile(r"(?P<program>etcd-dr-[^/]+-linux-(?P<architecture>\w+))\.tar(\.\w+)?")

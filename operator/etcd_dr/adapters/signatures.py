@@ -36,7 +36,7 @@ from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError, EtcdDrError, FileUnreadable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import EventSink
-from etcd_dr.ports.object_store import MAKE_ONE, JudgedObject, no_signing_key
+from etcd_dr.ports.signatures import MAKE_ONE, JudgedObject, no_signing_key
 
 if TYPE_CHECKING:
     # `snapshot list` avoids loading cryptography's key serialization and the configuration models.

@@ -42,7 +42,7 @@ from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import FileUnreadable, ToolFailed, ToolMissing
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import EventSink
-from etcd_dr.ports.object_store import MAKE_ONE
+from etcd_dr.ports.signatures import MAKE_ONE
 
 PATIENCE_SECONDS = 120.0
 """The ssh-keygen timeout, which gives the user time to find a hardware key, enter its PIN and touch it."""

@@ -31,7 +31,7 @@ def find_server(root: Path = Path("/")) -> Server | None:
             map(_is_there, (root / distribution.root.lstrip("/"), root / distribution.settings.lstrip("/"), *units))
         ):
             continue
-        from etcd_dr.adapters.platforms.settings import settings_in  # noqa: PLC0415 - loads yaml
+        from etcd_dr.adapters.etcd_settings import settings_in  # noqa: PLC0415 - loads yaml
         from etcd_dr.adapters.platforms.systemd import exec_start_as_written  # noqa: PLC0415 - loads yaml
 
         unit_text = next(filter(None, map(_text, units)), "")

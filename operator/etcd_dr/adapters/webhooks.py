@@ -18,7 +18,7 @@ from typing import Any
 import urllib3
 from urllib3.util.retry import Retry
 
-from etcd_dr.adapters.connections import proxy_for
+from etcd_dr.adapters.proxies import proxy_for
 from etcd_dr.adapters.webhook_payloads import generic_body, pagerduty_events, slack_body, teams_body
 from etcd_dr.config.model import NotificationSection
 from etcd_dr.domain.operator.notifications import Notification

@@ -31,8 +31,8 @@ from etcd_dr.boltdb.peek import FileVersions, find_padded_end, records_backwards
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.boltdb.source import TrailerCheck, opened
 from etcd_dr.boltdb.worker_pool import WORTHWHILE_BYTES, worker_pool
-from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import Examination, HashKv
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 

@@ -20,14 +20,11 @@ from __future__ import annotations
 
 import shlex
 import struct
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import numpy as np
 
-from etcd_dr.boltdb.arrays import Ints, Words
 from etcd_dr.boltdb.buckets import (
     KEY_BUCKET,
     Bucket,
@@ -40,9 +37,8 @@ from etcd_dr.boltdb.buckets import (
 from etcd_dr.boltdb.contents import Contents
 from etcd_dr.boltdb.crc import crc32c, joined
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.parallel import CheckChunk, CountLive, MarkDropped, SharedReader, keyspace_of
-from etcd_dr.boltdb.source import OpenedSource, opened
-from etcd_dr.boltdb.tree import UnevenTree
+from etcd_dr.boltdb.parallel import CheckChunk, CountLive, MarkDropped, SharedReader
+from etcd_dr.boltdb.source import OpenedSource
 from etcd_dr.boltdb.worker_pool import WorkerPool
 from etcd_dr.domain.database import DatabaseStatus, HashKv
 from etcd_dr.domain.usage import Figures, Usage
@@ -356,35 +352,3 @@ def bumped_hash_kv(compacted_hash: int, *, last_revision: int, bump: int) -> Has
     """
     revision = last_revision + bump
     return HashKv(crc32c(_REVISION_KEY.pack(revision, b"_", 0), compacted_hash), revision, revision)
-
-
-def later_records(
-    path: Path, *, after: int, up_to: int, stop: Callable[[], object] | None = None
-) -> Iterator[tuple[Words, Words, Ints]]:
-    """Yield batches of (main revision, marked sub revision, value hash) for comparison with the change log.
-
-    Only revisions in the range (`after`, `up_to`] are read, so a few changes in a large database are compared quickly.
-    Raises SnapshotDamaged or FileUnreadable. Exceptions from `stop` propagate.
-    """
-    with opened(path) as source:
-        for defer_leaves in (True, False):
-            findings = Findings()
-            database, bucket = open_records(source, findings, in_place=False)
-            keyspace = keyspace_of(database.pages, bucket, look_later=defer_leaves)
-            chunks = range(max(0, keyspace.chunk_before(after)), keyspace.chunk_before(up_to) + 1)
-            with suppress(UnevenTree):  # Detect an uneven tree before yielding any records.
-                for chunk in chunks:
-                    keyspace.spans(chunk)
-                break
-        for chunk in chunks:
-            for records in keyspace.records(chunk, findings):
-                if stop is not None:
-                    stop()
-                need_whole(source, findings)
-                main = records.keys.main
-                view = records.image.view
-                if len(selected := np.flatnonzero((main > np.uint64(after)) & (main <= np.uint64(up_to)))):
-                    ranges = zip(records.value[selected].tolist(), records.elements.end[selected].tolist(), strict=True)
-                    digests = np.array([hash(view[start:end]) for start, end in ranges], dtype=np.int64)
-                    keys = records.keys.take(selected)
-                    yield keys.main, keys.marked_sub, digests

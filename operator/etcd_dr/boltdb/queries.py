@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from etcd_dr.boltdb.findings import Findings
 from etcd_dr.boltdb.hashes import MARKED_AT_ONCE, DropMarks, Partitioning, WordStore
 from etcd_dr.boltdb.keyspace import Records
 from etcd_dr.boltdb.parallel import CheckChunk, MarkDropped, SharedReader, keyspace_of
-from etcd_dr.boltdb.source import OpenedSource
+from etcd_dr.boltdb.source import OpenedSource, opened
 from etcd_dr.boltdb.tree import UnevenTree
 from etcd_dr.boltdb.worker_pool import WorkerPool, spill_for
 from etcd_dr.domain.database import key_of
@@ -151,3 +152,35 @@ def _rows_with(heads: bytes, words: Sequence[bytes]) -> list[int]:
             rows.add(offset // _HEAD_BYTES)
             offset = heads.find(word, (offset // _HEAD_BYTES + 1) * _HEAD_BYTES)
     return sorted(rows)
+
+
+def later_records(
+    path: Path, *, after: int, up_to: int, stop: Callable[[], object] | None = None
+) -> Iterator[tuple[Words, Words, Ints]]:
+    """Yield batches of (main revision, marked sub revision, value hash) for comparison with the change log.
+
+    Only revisions in the range (`after`, `up_to`] are read, so a few changes in a large database are compared quickly.
+    Raises SnapshotDamaged or FileUnreadable. Exceptions from `stop` propagate.
+    """
+    with opened(path) as source:
+        for defer_leaves in (True, False):
+            findings = Findings()
+            database, bucket = open_records(source, findings, in_place=False)
+            keyspace = keyspace_of(database.pages, bucket, look_later=defer_leaves)
+            chunks = range(max(0, keyspace.chunk_before(after)), keyspace.chunk_before(up_to) + 1)
+            with suppress(UnevenTree):  # Detect an uneven tree before yielding any records.
+                for chunk in chunks:
+                    keyspace.spans(chunk)
+                break
+        for chunk in chunks:
+            for records in keyspace.records(chunk, findings):
+                if stop is not None:
+                    stop()
+                need_whole(source, findings)
+                main = records.keys.main
+                view = records.image.view
+                if len(selected := np.flatnonzero((main > np.uint64(after)) & (main <= np.uint64(up_to)))):
+                    ranges = zip(records.value[selected].tolist(), records.elements.end[selected].tolist(), strict=True)
+                    digests = np.array([hash(view[start:end]) for start, end in ranges], dtype=np.int64)
+                    keys = records.keys.take(selected)
+                    yield keys.main, keys.marked_sub, digests

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Protocol
 
-from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, ListedMember, NodeSetup
 from etcd_dr.domain.nodes.distributions import Server
 from etcd_dr.domain.text import count, plain, without_host

@@ -18,25 +18,20 @@ import json
 import os
 import re
 import select
-import traceback
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from enum import StrEnum
-from functools import lru_cache, partial
+from functools import lru_cache
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TextIO, TypeAlias
 
-from etcd_dr.documents.errors import command_error_document
-from etcd_dr.domain.text import duration, plain, rate, size
-from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull
+from etcd_dr.domain.text import plain
+from etcd_dr.errors import LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint_parts
 
 if TYPE_CHECKING:
     from etcd_dr.documents.base import JsonDocument
-    from etcd_dr.paste import Paste
-    from etcd_dr.ports.context import EventSink, Level, Progress
 
 READER_GONE_STATUS = 141  # 128 + SIGPIPE, as if that signal had killed the process.
 _CODES = {"good": "32", "bad": "1;31", "doubtful": "33", "weak": "2", "strong": "1"}
@@ -64,12 +59,6 @@ _LINE_PREFIX = re.compile(r" *(?:[-*] |\d+\. +)?")
 """The indentation and list marker of a line. Wrapped lines are aligned with the text that follows it."""
 _COMMAND_INDENT = "  "
 _HINT = "hint"
-_PHASE_LABELS = {
-    "receiving": "receiving the snapshot",
-    "examining": "checking the database",
-    "comparing": "comparing data",
-}
-"""Progress labels for phases whose names are fixed, because metrics and JSON output use them."""
 
 
 class ReaderGone(Exception):
@@ -211,160 +200,6 @@ def stream_text(output: Output, document: Document) -> str:
     if output is Output.JSON:
         return json.dumps(_to_dict(document), ensure_ascii=False) + "\n"
     return "---\n" + document_text(output, document)
-
-
-class WaitsOnScreen:
-    """An `EventSink` that prints store retries as readable messages and forwards all other events."""
-
-    def __init__(self, events: EventSink, screen: Screen) -> None:
-        self._events = events
-        self._screen = screen
-
-    def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
-        if event == "store.waits":
-            retry_text = f"retrying in {fields['again_in_seconds']} s"
-            self._screen.line(plain(f"waiting for {fields['store']}: {fields['reason']}; {retry_text}"))
-        else:
-            self._events.emit(event, level=level, **fields)
-
-
-def progress_on(screen: Screen, *, monotonic: Callable[[], float], is_quiet: bool) -> Progress:
-    """Return the progress reporter that suits the screen."""
-    if is_quiet:
-        return NoProgress()
-    return ProgressBar(screen) if screen.can_redraw else ProgressLines(screen, monotonic=monotonic)
-
-
-class NoProgress:
-    """A progress reporter that prints nothing."""
-
-    def begin(self, phase: str, *, total_bytes: int | None) -> None: ...
-
-    def advance(self, count_bytes: int) -> None: ...
-
-    def finish(self) -> None: ...
-
-
-class ProgressLines:
-    """Prints one line for each completed phase, such as `reading: 1.3 GB in 5.2s, 250 MB/s`."""
-
-    def __init__(self, screen: Screen, *, monotonic: Callable[[], float]) -> None:
-        self._screen = screen
-        self._monotonic = monotonic
-        self._phase = ""
-        self._begun = 0.0
-        self._done_bytes = 0
-
-    def begin(self, phase: str, *, total_bytes: int | None) -> None:  # noqa: ARG002 - required by the Progress protocol
-        self._phase = phase
-        self._begun = self._monotonic()
-        self._done_bytes = 0
-
-    def advance(self, count_bytes: int) -> None:
-        self._done_bytes += count_bytes
-
-    def finish(self) -> None:
-        seconds = self._monotonic() - self._begun
-        details = [duration(timedelta(seconds=seconds))]
-        if self._done_bytes:
-            details = [f"{size(self._done_bytes)} in {details[0]}", rate(self._done_bytes, seconds)]
-        self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, details))}")
-
-
-class ProgressBar:
-    """A temporary progress bar that shows the current phase, bytes transferred, rate and remaining time."""
-
-    def __init__(self, screen: Screen) -> None:
-        # rich is slow to import, and is needed only on a terminal.
-        from rich import progress
-        from rich.console import Console
-
-        self._bar: progress.Progress | None = None
-        self._columns = (
-            progress.TextColumn("{task.description}"),
-            progress.BarColumn(bar_width=20),
-            progress.DownloadColumn(),
-            progress.TransferSpeedColumn(),
-            progress.TimeRemainingColumn(compact=True),
-        )
-        console = Console(file=screen.stream, highlight=False, markup=False, emoji=False)
-        self._make = partial(progress.Progress, console=console, transient=True, refresh_per_second=5)
-
-    def begin(self, phase: str, *, total_bytes: int | None) -> None:
-        self._bar = self._make(*self._columns)
-        self._task = self._bar.add_task(_PHASE_LABELS.get(phase, phase), total=total_bytes)
-        self._bar.start()
-
-    def advance(self, count_bytes: int) -> None:
-        if self._bar is not None:
-            self._bar.advance(self._task, count_bytes)
-
-    def finish(self) -> None:
-        if self._bar is not None:
-            self._bar.stop()
-            self._bar = None
-
-
-@dataclass(frozen=True, slots=True)
-class FailureReport:
-    """Prints a command's error and determines the exit status (docs/reference/exit-statuses.md).
-
-    With `as_json`, the error is printed as a single line of JSON, so that scripts can separate it from the result and
-    from log lines. `status` overrides the exit status of the error class. `paste` adds the current options to the
-    commands in the hint.
-    """
-
-    stream: TextIO
-    as_json: bool = False
-    debug: bool = False
-    status: int | None = None
-    paste: Paste | None = None
-
-    def status_of(self, error: EtcdDrError) -> int:
-        """Return the exit status for the error. The status of a canceled command is never overridden."""
-        return error.exit_status if self.status is None or isinstance(error, Cancelled) else self.status
-
-    def tell(self, error: EtcdDrError) -> int:
-        """Print the error and return the exit status. A failure to write to the stream is ignored."""
-        if self.paste is not None:
-            error.next_step = self.paste.completed(error.next_step)
-        with contextlib.suppress(ReaderGone, LocalStorageFull, ValueError):
-            if self.as_json:
-                Screen(self.stream).line(json.dumps({"error": command_error_document(error)}, ensure_ascii=False))
-            else:
-                draw(Screen(self.stream), failure_page(error, debug=self.debug))
-            if self.debug:
-                Screen(self.stream).line("".join(traceback.format_exception(error)).rstrip())
-        return self.status_of(error)
-
-
-def failure_page(error: EtcdDrError, *, debug: bool) -> Page:
-    """Yield an error and its hint. With `debug`, also yield its context."""
-    yield hint_block(plain(str(error)), label="error: ")
-    yield hint_block(error.next_step, label="  next: ")
-    if debug:
-        yield from (f"  {key}: {plain(str(value))}" for key, value in error.context.items())
-
-
-def bug(error: BaseException) -> EtcdDrError:
-    """Wrap an unexpected exception in an EtcdDrError that asks for a bug report. Its exit status is 70."""
-    wrapped = EtcdDrError(
-        f"unexpected error (this is probably a bug in etcd-dr): {type(error).__name__}: {error}"[:500],
-        next_step="Run the command again with --log-level debug, and include the output in a bug report. See "
-        "`etcd-dr docs exit-statuses`.",
-    )
-    wrapped.__cause__ = error
-    return wrapped
-
-
-def status_of_code(code: str) -> int:
-    """Return the exit status for an error code, or 69 (unavailable) if the code is unknown."""
-    error_classes = EtcdDrError.__subclasses__()
-    for error_class in error_classes:  # Subclasses are appended during the iteration.
-        if error_class.code == code:
-            return error_class.exit_status
-        error_classes += error_class.__subclasses__()
-    return EtcdError.exit_status
 
 
 Word = tuple[str, str]

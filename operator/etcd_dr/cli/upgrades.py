@@ -14,20 +14,22 @@ from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
 
+from etcd_dr.cli.cluster_access import Place, open_place
 from etcd_dr.cli.health import duration_option, finding_block, pasteable
 from etcd_dr.cli.objects.asked import is_data_directory
 from etcd_dr.cli.output import STYLE_OF, Cell, Page, Table, facts, hint_block, hint_cell, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Place, Run, open_place
-from etcd_dr.cli.snapshots.show import choose, parse_choice, usable_catalogue
-from etcd_dr.cli.snapshots.verify import CHECKED
+from etcd_dr.cli.run import Run
+from etcd_dr.cli.snapshots.drill import CHECKED
+from etcd_dr.cli.snapshots.selection import choose, parse_choice, usable_catalogue
 from etcd_dr.commands import Meant, UpgradeBack, UpgradeCheck, UpgradeRehearse
-from etcd_dr.config import Target
+from etcd_dr.config.target import Target
 from etcd_dr.documents.upgrades import UpgradeCheckDocument, UpgradeRehearsalDocument, UpgradeStatusDocument
-from etcd_dr.domain.cluster import EtcdVersion, id_text
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.upgrade_survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey, find_kept
 from etcd_dr.domain.members.cluster_view import ListedMember, refuses_us, status_of
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
@@ -52,18 +54,18 @@ from etcd_dr.domain.upgrades.standing import (
 from etcd_dr.errors import AccessDenied, EtcdDrError, ProofFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import (
+from etcd_dr.wiring.members import make_scratch
+from etcd_dr.wiring.toolset import ConfiguredToolset, rehearsal_ports
+from etcd_dr.wiring.upgrades import (
     ask_downgrade,
     look_at_cluster,
     look_at_nodes,
-    make_scratch,
     open_directory,
     open_member_files,
     read_directory,
 )
-from etcd_dr.wiring.toolset import ConfiguredToolset, rehearsal_ports
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.stream import decode_stored
+from etcd_dr.workflows.transfer import decode_stored
 from etcd_dr.workflows.upgrades.rehearse import (
     RehearsalPorts,
     choose_release,

@@ -12,10 +12,11 @@ from __future__ import annotations
 from contextlib import ExitStack
 from dataclasses import replace
 
+from etcd_dr.cli.cluster_access import open_place
 from etcd_dr.cli.health import StoredSnapshots
 from etcd_dr.cli.output import Output, Page, Table, draw, facts, hint_cell, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Run, confirm, open_place
+from etcd_dr.cli.run import Run, confirm
 from etcd_dr.commands import MembersDefragment
 from etcd_dr.documents.defragmentation import (
     DefragmentationBlockerDocument,

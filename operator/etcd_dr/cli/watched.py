@@ -17,15 +17,16 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.cli.output import STYLE_OF, Cell, NoProgress, Page, facts, hint_block, table
+from etcd_dr.cli.output import STYLE_OF, Cell, Page, facts, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
+from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.formatting import proven_word
 from etcd_dr.commands import Watch
-from etcd_dr.config import Target
 from etcd_dr.config.cluster import WatchSection
 from etcd_dr.config.stores import is_directory, parse_store_url, read_store
 from etcd_dr.config.stores.directory import exists
+from etcd_dr.config.target import Target
 from etcd_dr.documents.external_backups import (
     ExternalBackupFileDocument,
     ExternalBackupFindingDocument,
@@ -33,13 +34,15 @@ from etcd_dr.documents.external_backups import (
     SkippedFileCountDocument,
     SkippedFileDocument,
 )
+from etcd_dr.domain.clock_skew import table_age
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.domain.snapshots.catalogue import TIME_LABEL
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, duration, for_count, plain, size, table_age
-from etcd_dr.domain.watched.files import OWN_SNAPSHOTS, BadFile, FoundFile, NameGroup
+from etcd_dr.domain.text import count, duration, for_count, plain, size
+from etcd_dr.domain.watched.files import BadFile
 from etcd_dr.domain.watched.judgement import WatchAnswer
+from etcd_dr.domain.watched.scan_plan import OWN_SNAPSHOTS, FoundFile, NameGroup
 from etcd_dr.errors import EtcdDrError, ToolFailed, ToolMissing, UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.ports.context import Progress

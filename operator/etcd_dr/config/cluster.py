@@ -17,22 +17,15 @@ from cronsim import CronSim, CronSimError
 from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
 
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, PodsSection, TalosSection, in_brackets
-from etcd_dr.config.fields import (
-    ClusterName,
-    CorrectableValue,
-    Count,
+from etcd_dr.config.durations import (
     Duration,
-    FilePath,
     LongDuration,
-    Number,
     PositiveDuration,
-    Section,
-    Text,
-    TimeZoneName,
     duration_text,
     long_duration_text,
     parse_duration,
 )
+from etcd_dr.config.fields import ClusterName, CorrectableValue, Count, FilePath, Number, Section, Text, TimeZoneName
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.domain.thresholds import Thresholds

@@ -10,7 +10,8 @@ from urllib.parse import urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
-from etcd_dr.config.fields import CorrectableValue, FilePath, PositiveDuration, Section
+from etcd_dr.config.durations import PositiveDuration
+from etcd_dr.config.fields import CorrectableValue, FilePath, Section
 from etcd_dr.domain.nodes.platforms import DrivenPlatform
 
 

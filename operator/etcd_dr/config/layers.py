@@ -38,7 +38,8 @@ from etcd_dr.config.connections import (
     SshSection,
     TalosSection,
 )
-from etcd_dr.config.fields import STRAY, complaints, parse_duration
+from etcd_dr.config.durations import parse_duration
+from etcd_dr.config.fields import STRAY, complaints
 from etcd_dr.config.helm_values import has_aws_credentials
 from etcd_dr.config.model import Config, EncryptionSection, TrustSection
 from etcd_dr.config.stores import StoreSection, read_store

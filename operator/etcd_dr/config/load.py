@@ -11,50 +11,25 @@ etcd-dr, such as `ETCD_DR_SERVICE_HOST`.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from pydantic import BaseModel, ValidationError
+from pydantic import ValidationError
 
 from etcd_dr.config import NO_FIELDS
 from etcd_dr.config.fields import DIRECTORY, FromEnvironment
 from etcd_dr.config.helm_values import CHART_SECRETS, find_chart_values, read_chart_values
 from etcd_dr.config.mistakes import told_mistakes
 from etcd_dr.config.model import Config
-from etcd_dr.config.target import Target
 from etcd_dr.config.yaml_reader import MisleadingYaml, read_yaml
-from etcd_dr.domain.signatures import Signer
 from etcd_dr.domain.text import as_utf8
-from etcd_dr.domain.yaml_text import yaml_text
 from etcd_dr.errors import ConfigError
 
 ENVIRONMENT_PREFIX = "ETCD_DR_"
 _NOT_FIELDS = re.compile(r"TEST_.*|SERVICE_.*|PORT|PORT_\d+_.*|.*_(SERVICE|PORT)(_.*)?")
 _MAX_FILE_BYTES = 4 << 20
-_CLUSTER_SECTIONS = (
-    "etcd",
-    "talos",
-    "control_plane",
-    "schedule",
-    "snapshot",
-    "retention",
-    "health",
-    "objectives",
-    "tripwire",
-    "drill",
-    "companions",
-    "watch",
-)
-_MADE_HERE = (".scratch_dir", ".state_dir")
-_NOT_SECRET_NOR_INPUT = (
-    "scratch_dir",
-    "state_dir",
-    "store.directory.path",
-    "tools.directories",
-    "etcd.pods.kubeconfig",
-)
 
 
 def load_config(path: Path, environment: Mapping[str, str]) -> Config:
@@ -199,67 +174,3 @@ def _nowhere(name: str) -> ConfigError:
         subject=name,
         next_step="Refer to a list entry by its name or its index in the configuration file.",
     )
-
-
-def shareable_yaml(target: Target, *, cluster: str, signers: Sequence[Signer] = ()) -> str:
-    """Return an etcd-dr.yaml that describes only this cluster, for a break-glass kit.
-
-    The public keys of `signers` are inlined, and the signing key is omitted. Raises ConfigError if no store or cluster
-    connection is configured.
-    """
-    store = target.need_store()
-    sections = {name: getattr(target, name) for name in _CLUSTER_SECTIONS}
-    cluster_entry: dict[str, object] = {"name": cluster, "store": store.name}
-    cluster_entry |= {name: settings for name, section in sections.items() if (settings := _said(section))}
-    if target.etcd is None and "talos" not in cluster_entry and target.server is None:
-        raise ConfigError(
-            "cannot create a break-glass kit because no connection to the cluster is configured",
-            next_step="Specify the endpoints with --endpoints, or the cluster's configuration file with --config FILE.",
-        )
-    stores = [section for section in (store, target.watched_store) if section is not None]
-    document: dict[str, object] = {
-        "clusters": [cluster_entry],
-        "stores": [{"name": section.name, **_said(section)} for section in stores],
-    }
-    document |= {
-        name: settings for name in ("encryption", "compression", "tools") if (settings := _said(getattr(target, name)))
-    }
-    if signers:
-        document["trust"] = {"signers": [signer.line for signer in signers]}
-    return yaml_text(document)
-
-
-def named_files(target: Target) -> tuple[tuple[str, Path], ...]:
-    """Return the configuration key and path of each file that the user of a break-glass kit must provide."""
-    sections = {
-        name: getattr(target, name)
-        for name in ("store", "etcd", "talos", "control_plane", "encryption", "companions", "watch")
-    }
-    files: list[tuple[str, Path]] = []
-    for name, section in sections.items():
-        files.extend(_paths(section, name))
-    return tuple((key, path) for key, path in files if key not in _NOT_SECRET_NOR_INPUT)
-
-
-def files_in(config: Config) -> Iterator[tuple[str, Path]]:
-    """Yield the configuration key and path of each file or directory that must already exist."""
-    for key, path in _paths(config, ""):
-        if key not in _MADE_HERE:
-            yield key.removeprefix("."), path
-
-
-def _said(section: BaseModel | None) -> dict[str, object]:
-    return section.model_dump(mode="json", exclude_defaults=True) if section is not None else {}
-
-
-def _paths(value: object, key: str) -> Iterator[tuple[str, Path]]:
-    match value:
-        case Path():
-            yield key, value
-        case BaseModel():
-            for name in type(value).model_fields:
-                yield from _paths(getattr(value, name), f"{key}.{name}")
-        case tuple() | list():
-            for item in value:
-                name = getattr(item, "name", "") if isinstance(item, BaseModel) else ""
-                yield from _paths(item, f"{key}.{name}" if name else key)

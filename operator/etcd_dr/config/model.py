@@ -16,17 +16,8 @@ from pydantic import AfterValidator, Field, PlainSerializer, PrivateAttr, field_
 
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.connections import in_brackets
-from etcd_dr.config.fields import (
-    ClusterName,
-    CorrectableValue,
-    Duration,
-    FilePath,
-    ListenAddress,
-    PositiveDuration,
-    Section,
-    Text,
-    duration_text,
-)
+from etcd_dr.config.durations import Duration, PositiveDuration, duration_text
+from etcd_dr.config.fields import ClusterName, CorrectableValue, FilePath, ListenAddress, Section, Text
 from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.signatures import Signer

@@ -13,11 +13,13 @@ from typing import Self
 from pydantic import Field
 
 from etcd_dr.documents.base import JsonDocument
-from etcd_dr.domain.cluster_content import ClusterContent, KnownUsers
+from etcd_dr.domain.auth_users import KnownUsers
+from etcd_dr.domain.cluster_content import ClusterContent
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.left_behind import ClosedWebhook, KeptNode, KubernetesLeft
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.keys import KeyFile, NodeFiles
-from etcd_dr.domain.nodes.surroundings import Difference, Expectations
+from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
     CompanionsFacts,

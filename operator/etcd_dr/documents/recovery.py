@@ -21,9 +21,10 @@ from etcd_dr.domain.recovery.assessment import (
     Statement,
 )
 from etcd_dr.domain.recovery.candidate import Candidate, LogMoment, NodeEffect, Way
+from etcd_dr.domain.recovery.discarded_writes import GivenUp
 from etcd_dr.domain.recovery.histories import History, histories
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
-from etcd_dr.domain.recovery.losses import GivenUp, Loss
+from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
 

@@ -7,8 +7,9 @@ from typing import Literal
 
 from pydantic import AwareDatetime
 
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.records import StoredRecord
-from etcd_dr.domain.text import is_ahead, size
+from etcd_dr.domain.text import size
 
 _LONGEST = timedelta(minutes=30)  # The record is unsigned, so its duration cannot be trusted.
 

@@ -19,11 +19,11 @@ from functools import partial
 
 from etcd_dr.domain.changes.change_log import PreviousSegment, usable_bases
 from etcd_dr.domain.changes.recording import RecordedEnd
+from etcd_dr.domain.clock_skew import IN_STEP, is_ahead
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import IN_STEP, is_ahead
 from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, RevisionUnavailable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import Loop

@@ -17,7 +17,8 @@ from functools import partial
 
 from etcd_dr.adapters.context import steady_seconds
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.config import Config, Target
+from etcd_dr.config.model import Config
+from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.schedule import choose_for_reverification
@@ -39,8 +40,9 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.operator import Leadership, Term
 from etcd_dr.wiring import layout_of, open_store, with_watched_files
-from etcd_dr.wiring.members import connect_etcd, health_watch, key_counter, look_at_nodes, tripwire_terms
+from etcd_dr.wiring.members import connect_etcd, health_watch, key_counter, tripwire_terms
 from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.wiring.upgrades import look_at_nodes
 from etcd_dr.wiring.upkeep import upkeep_ports
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.compare import ChangeDigests
@@ -56,8 +58,8 @@ from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
 from etcd_dr.workflows.snapshots.index import renew_index
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
-from etcd_dr.workflows.snapshots.retention import sweep_uploads
 from etcd_dr.workflows.snapshots.slots import SlotArbiter, sweep_claims
+from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from etcd_dr.workflows.watched.store import WatchedFiles
 

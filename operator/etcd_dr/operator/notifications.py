@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
-from etcd_dr.config import Config
+from etcd_dr.config.model import Config
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.operator.notifications import (
     Item,

@@ -24,8 +24,8 @@ from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.adapters.kubernetes.requests import need_recovery_rights
 from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
 from etcd_dr.commands import PlanChoice
-from etcd_dr.config import Target
 from etcd_dr.config.connections import PodsSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer
 from etcd_dr.domain.operator.recovery_requests import (
     Move,
@@ -72,7 +72,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_target_store
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
-from etcd_dr.wiring.session import Look, Session, need_checked_members, parse_plan_choice
+from etcd_dr.wiring.session import ConfiguredSessionDependencies, parse_plan_choice
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -81,6 +81,7 @@ from etcd_dr.workflows.recovery.run import (
     resume_recovery,
     run_plan,
 )
+from etcd_dr.workflows.recovery.session import Look, Session, need_checked_members
 
 _LOOK_EVERY_SECONDS = 5.0
 _HOLD_SECONDS = 120.0
@@ -510,7 +511,15 @@ def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: C
     with ExitStack() as stack:
         store = stack.enter_context(closing(open_target_store(target, context)))
         plane = stack.enter_context(closing(open_control_plane(target, context)))
-        yield Session(target, store, layout_of(target.need_store(), target.name or ""), plane, context, state_dir)
+        yield Session(
+            target,
+            store,
+            layout_of(target.need_store(), target.name or ""),
+            plane,
+            context,
+            state_dir,
+            dependencies=ConfiguredSessionDependencies(),
+        )
 
 
 def make_recovery_controller(parts: RequestParts, targets: Mapping[str, Target]) -> RecoveryController:

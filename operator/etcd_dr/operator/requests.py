@@ -23,8 +23,7 @@ from threading import Lock
 
 from prometheus_client import CollectorRegistry
 
-from etcd_dr.config import Config
-from etcd_dr.config.model import KubernetesSection
+from etcd_dr.config.model import Config, KubernetesSection
 from etcd_dr.domain.operator.requests import (
     INTERRUPTED,
     UID_LABEL,

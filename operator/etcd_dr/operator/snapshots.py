@@ -50,8 +50,9 @@ from etcd_dr.ports.context import raise_if_cancelled
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
-from etcd_dr.workflows.snapshots.retention import RetentionOutcome, add_how_to_make_room, apply_retention, sweep_uploads
+from etcd_dr.workflows.snapshots.retention import RetentionOutcome, add_how_to_make_room, apply_retention
 from etcd_dr.workflows.snapshots.slots import Entered, SlotArbiter, Waiting
+from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
 
 TAKEN_BY = "etcd-dr operator"

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.upgrade_survey import SurveyedMember
 from etcd_dr.domain.members.cluster_view import ListedMember
 from etcd_dr.domain.upgrades.report import UpgradeReport, survey_next_minor

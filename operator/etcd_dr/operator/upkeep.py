@@ -17,8 +17,8 @@ from etcd_dr.operator.jobs import held
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import TAKEN_BY
 from etcd_dr.ports.operator import Term
+from etcd_dr.workflows.defragmentation_record import read_upkeep
 from etcd_dr.workflows.upkeep.defragment import Defragmenter
-from etcd_dr.workflows.upkeep.record import read_upkeep
 
 _NODE_RECHECK_SECONDS = 3600.0  # avoids inspecting the nodes every minute
 

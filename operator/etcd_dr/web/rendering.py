@@ -15,7 +15,8 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
-from etcd_dr.domain.text import age, duration, is_ahead, long_duration, plain, size
+from etcd_dr.domain.clock_skew import is_ahead
+from etcd_dr.domain.text import age, duration, long_duration, plain, size
 from etcd_dr.domain.timestamps import time_document
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.paste import Paste

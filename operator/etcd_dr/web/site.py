@@ -28,7 +28,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from etcd_dr import __version__
 from etcd_dr.config.model import PageSection
 from etcd_dr.errors import ConfigError
-from etcd_dr.operator.process import HttpServer
+from etcd_dr.operator.http_server import HttpServer
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership

@@ -16,13 +16,14 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.context import Cancellation, Context, EventSink
-from etcd_dr.ports.object_store import NO_SIGNATURES, ObjectStore, Signatures
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.kubernetes.encryption import OnClosed
     from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
-    from etcd_dr.config import Target
     from etcd_dr.config.model import KubernetesSection, NotificationSection, TrustSection
+    from etcd_dr.config.target import Target
     from etcd_dr.ports.kubernetes import ObjectServer
     from etcd_dr.ports.operator import Leases, Notifier
     from etcd_dr.workflows.objects.find import OpenValue
@@ -96,8 +97,8 @@ def layout_of(section: StoreSection, cluster: str) -> ClusterLayout:
 
 def open_leases(section: KubernetesSection, clusters: Iterable[str]) -> Leases:
     """Create the client for the operator's Leases. Raises ConfigError if no Kubernetes API is configured."""
+    from etcd_dr.adapters.kubernetes.leases import KubernetesLeases
     from etcd_dr.adapters.kubernetes.login import open_api
-    from etcd_dr.adapters.kubernetes.requests import KubernetesLeases
 
     api = open_api(kubeconfig=section.kubeconfig, context=section.context, namespace=section.namespace)
     seconds = section.leases.request_timeout.total_seconds()

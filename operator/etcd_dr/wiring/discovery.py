@@ -20,7 +20,6 @@ from etcd_dr.adapters.platforms.shell import Shell, SshShell, Visit
 from etcd_dr.adapters.platforms.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
 from etcd_dr.adapters.platforms.this_host import is_container, open_shell
 from etcd_dr.boltdb.single_pages import PeekFailed
-from etcd_dr.config import Target
 from etcd_dr.config.connections import (
     ControlPlaneSection,
     EtcdSection,
@@ -30,8 +29,9 @@ from etcd_dr.config.connections import (
     StaticPodSection,
     SystemdSection,
 )
+from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.members.cluster_view import is_loopback, place_of
+from etcd_dr.domain.members.urls import is_loopback, place_of
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup, node_name, preferred_url, routable_hosts
 from etcd_dr.domain.text import host_and_port
 from etcd_dr.errors import ConfigError, EtcdError, NodeError

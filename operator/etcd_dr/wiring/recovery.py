@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.config import Target
 from etcd_dr.config.connections import PodsSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -48,10 +48,10 @@ if TYPE_CHECKING:
 
 def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> KitPorts:
     """Return the dependencies for checking a break-glass kit. The decoder loads the private keys on demand."""
-    from etcd_dr.adapters.etcd_programs import EtcdutlRestorer
     from etcd_dr.adapters.identity_files import known_keys
-    from etcd_dr.adapters.local_files import LocalScratchDirectories
     from etcd_dr.adapters.packed_program import started
+    from etcd_dr.adapters.restorer import EtcdutlRestorer
+    from etcd_dr.adapters.scratch import LocalScratchDirectories
     from etcd_dr.workflows.readiness.kit import KitPorts
 
     scratch = LocalScratchDirectories(target.scratch_dir or Path(tempfile.gettempdir()))
@@ -75,8 +75,8 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
 
 def restore_check_ports(target: Target, archive: Archive, *, state_dir: Path) -> RestoreCheckPorts:
     """Return the dependencies of `restore --dry-run`."""
-    from etcd_dr.adapters.etcd_programs import EtcdutlRestorer
     from etcd_dr.adapters.journal import free_bytes_for
+    from etcd_dr.adapters.restorer import EtcdutlRestorer
     from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
 
     return RestoreCheckPorts(
@@ -187,7 +187,7 @@ def recovery_journal(
     lists the IDs of recoveries to accept without a trusted signature.
     """
     from etcd_dr.adapters.journal import DirectoryJournal
-    from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
+    from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 
     local = DirectoryJournal(recoveries_dir(state_dir, layout.cluster))
     if store is None:

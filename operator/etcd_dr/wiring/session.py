@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.commands import PlanChoice
-from etcd_dr.config import Target
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.recovery.assessment import Statement
 from etcd_dr.domain.recovery.candidate import PlanOptions, Way
@@ -22,30 +21,22 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import (
     UsageError,
 )
+from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.ports.machine import EtcdPrograms, JournalStore
-from etcd_dr.ports.object_store import Decoder, Encoder
+from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.programs import EtcdPrograms
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.recovery import assess_ports, find_differences, recovery_journal, recovery_ports
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, watch_order
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery import session as recovery_session
-from etcd_dr.workflows.recovery.plan import (
-    AssessPorts,
-    LogReader,
-)
+from etcd_dr.workflows.recovery.log_reader import LogReader
+from etcd_dr.workflows.recovery.plan import AssessPorts
 from etcd_dr.workflows.recovery.session import (
-    NAME_A_KEY,
-    NO_CHOICE,
     Choice,
-    Look,
-    SessionDependencies,
-    need_checked_members,
+    Session,
 )
 from etcd_dr.workflows.recovery.work import RecoveryPorts
 from etcd_dr.workflows.watched.look import ExternalBackupDependencies, WatchOrder
-
-__all__ = ["NAME_A_KEY", "NO_CHOICE", "Choice", "Look", "need_checked_members"]
 
 
 class ConfiguredSessionDependencies:
@@ -67,7 +58,7 @@ class ConfiguredSessionDependencies:
         feeds = connect_etcd(target.etcd, archive.context) if target.etcd is not None else None
         return LogReader(archive, decoder=lambda: self.decoder(target), feeds=feeds)
 
-    def journal(self, session: recovery_session.Session) -> JournalStore:
+    def journal(self, session: Session) -> JournalStore:
         return recovery_journal(session.store, session.layout, session.context, state_dir=session.state_dir)
 
     def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> WatchOrder:
@@ -76,10 +67,10 @@ class ConfiguredSessionDependencies:
     def for_external_backups(self, target: Target, archive: Archive) -> ExternalBackupDependencies:
         return ConfiguredToolset(target, archive.context, archive, environ=os.environ).with_identities()
 
-    def for_assessment(self, session: recovery_session.Session) -> AssessPorts:
+    def for_assessment(self, session: Session) -> AssessPorts:
         return assess_ports(session.target, session.store, session.context, control_plane=session.control_plane)
 
-    def for_execution(self, session: recovery_session.Session, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
+    def for_execution(self, session: Session, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(
             session.target,
             session.store,
@@ -111,13 +102,6 @@ class ConfiguredSessionDependencies:
         return find_differences(
             snapshot, target, archive, control_plane=control_plane, restores=restores, put_back=put_back
         )
-
-
-@dataclass(frozen=True, slots=True)
-class Session(recovery_session.Session):
-    """A recovery session that uses the configured adapters."""
-
-    dependencies: SessionDependencies = field(default_factory=ConfiguredSessionDependencies, kw_only=True)
 
 
 def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, Statement]:

@@ -13,25 +13,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from etcd_dr.adapters.context import CancellablePause, steady_allocator
-from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.companions import KUBEADM_FILES
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import ConfigError, FileUnreadable
+from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember
 from etcd_dr.ports.kubernetes import ValueKeys
-from etcd_dr.ports.machine import (
-    CompanionSource,
-    EtcdPrograms,
-    FileSink,
-    MemberHost,
-    Restorer,
-    ScratchDirectories,
-    ScratchSpace,
-)
-from etcd_dr.ports.object_store import Decoder, Encoder, ObjectStore
+from etcd_dr.ports.machine import CompanionSource, FileSink, ScratchDirectories, ScratchSpace
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
 from etcd_dr.wiring.members import (
     connect_etcd,
     connect_members,
@@ -46,9 +40,9 @@ from etcd_dr.workflows.archive import Archive
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.ports.control_plane import TalosFleet
+    from etcd_dr.workflows.companions import CompanionOrder
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
-    from etcd_dr.workflows.snapshots.companions import CompanionOrder
-    from etcd_dr.workflows.snapshots.expectations import KeyFiles
+    from etcd_dr.workflows.snapshots.key_files import KeyFiles
     from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
     from etcd_dr.workflows.watched.look import WatchOrder
 
@@ -141,7 +135,7 @@ class ConfiguredToolset:
 
     @cached_property
     def directories(self) -> ScratchDirectories:
-        from etcd_dr.adapters.local_files import LocalScratchDirectories
+        from etcd_dr.adapters.scratch import LocalScratchDirectories
 
         return LocalScratchDirectories(self._target.scratch_dir or Path(tempfile.gettempdir()))
 
@@ -153,7 +147,7 @@ class ConfiguredToolset:
 
     @cached_property
     def restorer(self) -> Restorer:
-        from etcd_dr.adapters.etcd_programs import EtcdutlRestorer
+        from etcd_dr.adapters.restorer import EtcdutlRestorer
 
         return EtcdutlRestorer(self._programs)
 
@@ -173,7 +167,7 @@ class ConfiguredToolset:
     def login(self) -> EtcdLogin | None:
         if self._target.etcd is None:
             return None
-        from etcd_dr.adapters.etcd.client import ConfiguredLogin
+        from etcd_dr.adapters.etcd.login import ConfiguredLogin
 
         return ConfiguredLogin(self._target.etcd)
 
@@ -221,7 +215,7 @@ def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
     Raises ConfigError if files are requested from the nodes, but no nodes are configured.
     """
     from etcd_dr.adapters.companions import LocalFiles, NodeFiles
-    from etcd_dr.workflows.snapshots.companions import CompanionOrder
+    from etcd_dr.workflows.companions import CompanionOrder
 
     section = target.companions
     keeps_machine_configs = target.talos is not None and target.talos.machine_configs
@@ -240,7 +234,7 @@ def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
         open_plane = partial(open_control_plane, target, context)
         sources.append(NodeFiles(open_plane, paths=section.node_files, optional=optional))
     if keeps_machine_configs:
-        from etcd_dr.adapters.talos.members import MachineConfigs
+        from etcd_dr.adapters.talos.machine_configs import MachineConfigs
 
         sources.append(MachineConfigs(talos_nodes(target.need_talos(), context)))
     return CompanionOrder(sources, section)
@@ -249,7 +243,7 @@ def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
 def _key_files(target: Target) -> KeyFiles:
     """Return the parser for EncryptionConfiguration files, and the configured local file if there is one."""
     from etcd_dr.adapters.companions import LocalFiles
-    from etcd_dr.workflows.snapshots.expectations import KeyFiles
+    from etcd_dr.workflows.snapshots.key_files import KeyFiles
 
     def read(body: bytes, subject: str) -> ValueKeys:
         from etcd_dr.adapters.kubernetes.encryption import read_keys
@@ -295,7 +289,7 @@ def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> Et
 def make_member_host(programs: EtcdPrograms, context: Context) -> MemberHost:
     """Return a host that runs temporary etcd members on this machine."""
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-    from etcd_dr.adapters.local_cluster import TlsFiles
+    from etcd_dr.adapters.local_cluster.certificates import TlsFiles
     from etcd_dr.adapters.local_cluster.single_member import ThrowawayMembers
 
     def connect(endpoint: str, tls: TlsFiles) -> tuple[EtcdMember, EtcdAdmin]:

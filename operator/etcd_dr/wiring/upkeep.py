@@ -7,9 +7,9 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.config import Target
 from etcd_dr.config.connections import PodsSection
-from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.config.target import Target
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.nodes.probes import member_liveness_seconds
 from etcd_dr.domain.nodes.report import NodeReport

@@ -37,8 +37,8 @@ from etcd_dr.workflows.archive import Archive, ReadRecord
 
 # `snapshot list --store DIR` must not load the configuration models or the member and node models.
 if TYPE_CHECKING:
-    from etcd_dr.config import Target
     from etcd_dr.config.stores import StoreSection
+    from etcd_dr.config.target import Target
     from etcd_dr.ports.etcd import EtcdConnector
 
 _PARALLEL_MEMBERS = 9

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from etcd_dr import __version__
-from etcd_dr.adapters.local_cluster import LocalAuthority
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Machine, Network, wait_for
 from real.kubeadm.store import WeedBeside

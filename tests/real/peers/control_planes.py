@@ -33,7 +33,8 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms import open_nodes
 from etcd_dr.adapters.platforms.local import open_local
 from etcd_dr.adapters.platforms.node import NodeGroup
-from etcd_dr.adapters.programs import find_process, start_child
+from etcd_dr.adapters.processes import find_process
+from etcd_dr.adapters.programs import start_child
 from etcd_dr.config.connections import ControlPlaneSection
 from real.peers import crictl, kubelet, systemctl, systemd
 from real.peers.local_cluster import LocalCluster

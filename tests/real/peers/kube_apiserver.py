@@ -24,7 +24,7 @@ import yaml
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from fakes.etcd_section import authority_in
 from fakes.loopback import client_tls
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, stand_still

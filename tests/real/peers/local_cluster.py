@@ -25,7 +25,8 @@ from typing import Any, Self
 
 from etcd_dr.adapters import local_cluster
 from etcd_dr.adapters.etcd_programs import InstalledPrograms, named_directories
-from etcd_dr.adapters.local_cluster import MemberSettings, TlsFiles
+from etcd_dr.adapters.local_cluster import MemberSettings
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.member_probe import told_plainly
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, ToolMissing

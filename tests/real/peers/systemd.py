@@ -25,7 +25,8 @@ import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from etcd_dr.adapters.programs import command_line, start_child
+from etcd_dr.adapters.processes import command_line
+from etcd_dr.adapters.programs import start_child
 
 _RESTART_SECONDS = 0.3
 _STOP_SECONDS = 10.0

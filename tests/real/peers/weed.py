@@ -11,7 +11,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import free_ports
 from real.peers.s3_server import ADMIN, S3Credentials, S3Server, program_beside_python
 

@@ -12,7 +12,7 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.machine import CompanionSource, GatheredFiles
-from etcd_dr.workflows.snapshots.companions import find_missing_companions
+from etcd_dr.workflows.companions import find_missing_companions
 from fakes.control_plane import FakeControlPlane
 from fakes.shorthand import companions
 from rows import rows

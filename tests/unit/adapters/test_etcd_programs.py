@@ -12,12 +12,12 @@ import zstandard
 
 from etcd_dr import __version__
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.local_files import LocalScratchDirectories
 from etcd_dr.adapters.packed_program import ReleasedArchive, UnpackedArchive, started, this_architecture
+from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.cli.demo import find_etcd
-from etcd_dr.domain.cluster import EtcdVersion, choose_version, plain_environment
+from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, plain_environment
 from etcd_dr.errors import FileUnreadable, ToolFailed, UsageError
-from etcd_dr.ports.machine import find_restore_tools
+from etcd_dr.ports.programs import find_restore_tools
 from fakes.etcd_programs import FakePrograms
 from scenarios.command_line import CommandLine
 

@@ -10,13 +10,15 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms, explain
+from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.programs import Completed, run_program
-from etcd_dr.domain.cluster import EtcdVersion, Member
+from etcd_dr.adapters.restorer import EtcdutlRestorer, explain
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.database import DATABASE
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, SnapshotDamaged, ToolFailed, ToolMissing
-from etcd_dr.ports.machine import EtcdProgram, RestoreOrder
+from etcd_dr.ports.programs import EtcdProgram, RestoreOrder
 from fakes.etcd_database import EtcdDatabase
 
 ORDER = RestoreOrder(Path("/s/a.db"), Path("/d/m1"), "m1", ("http://a:2380",), {"m1": ("http://a:2380",)}, "t")

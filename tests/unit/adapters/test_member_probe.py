@@ -12,7 +12,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.members.observation import CertificateRole, HttpHealth, HttpProbe

@@ -13,7 +13,8 @@ import psutil
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.programs import DeadlinePassed, FoundProcess, Write, find_process, run_program, runs_etcd_on
+from etcd_dr.adapters.processes import FoundProcess, find_process, runs_etcd_on
+from etcd_dr.adapters.programs import DeadlinePassed, Write, run_program
 from etcd_dr.errors import Cancelled
 from fakes.until import until
 

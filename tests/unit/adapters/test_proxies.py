@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.adapters.connections import is_named, proxy_for
+from etcd_dr.adapters.proxies import is_named, proxy_for
 from rows import rows
 
 HOSTS = {

@@ -23,8 +23,9 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb import examine, hash_kv, hashes, keyspace, tree, window
-from etcd_dr.boltdb.examination import WantedResults, examination, later_records
+from etcd_dr.boltdb.examination import WantedResults, examination
 from etcd_dr.boltdb.findings import Findings
+from etcd_dr.boltdb.queries import later_records
 from etcd_dr.boltdb.source import opened
 from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, environment, may_fork, worker_pool
 from etcd_dr.domain.database import DatabaseStatus, Examination

@@ -14,29 +14,24 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_dr import errors
+from etcd_dr.cli.error_reporting import FailureReport, bug, status_of_code
 from etcd_dr.cli.output import (
     READER_GONE_STATUS,
     STYLE_OF,
-    FailureReport,
-    NoProgress,
     Output,
     Part,
-    ProgressBar,
-    ProgressLines,
     ReaderGone,
     Screen,
-    bug,
     document_text,
     draw,
     facts,
     hint_block,
     long_document_text,
     long_table,
-    progress_on,
     rendered,
-    status_of_code,
     table,
 )
+from etcd_dr.cli.progress import NoProgress, ProgressBar, ProgressLines, progress_on
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus

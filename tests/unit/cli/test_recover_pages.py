@@ -34,8 +34,8 @@ from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.errors import PlanStale
 from etcd_dr.paste import Paste
 from etcd_dr.wiring.session import parse_plan_choice
+from etcd_dr.workflows.journal.status import read_recovery
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, past_recovery
-from etcd_dr.workflows.recovery.status import read_recovery
 from rows import bend
 from scenarios.assessment_world import AssessmentWorld
 from scenarios.documented_json import examples

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.config import parse_config, resolve_all, resolve_target
+from etcd_dr.config.layers import resolve_all, resolve_target
+from etcd_dr.config.load import parse_config
 from etcd_dr.errors import ConfigError
 from scenarios.command_line import CommandLine
 

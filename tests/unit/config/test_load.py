@@ -17,7 +17,8 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms.shell import LocalShell, Visit
 from etcd_dr.adapters.platforms.static_pod import StaticPodService
-from etcd_dr.config import Config, load_config, parse_config
+from etcd_dr.config.load import load_config, parse_config
+from etcd_dr.config.model import Config
 from etcd_dr.errors import ConfigError
 from rows import rows
 

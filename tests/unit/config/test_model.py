@@ -5,15 +5,17 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from etcd_dr.config import Config, Target, parse_config
 from etcd_dr.config.cluster import SnapshotSection
 from etcd_dr.config.fields import Section
+from etcd_dr.config.load import parse_config
+from etcd_dr.config.model import Config
+from etcd_dr.config.target import Target
 from tools.configuration_page import EXAMPLE, PAGE, page
 
 BUILT_ON_IMPORT = """
-from pydantic import BaseModel
-import etcd_dr.config.model, etcd_dr.domain.snapshots.catalogue, etcd_dr.domain.snapshots.schedule
-found = BaseModel.__subclasses__()
+from etcd_dr.config.fields import Section
+import etcd_dr.config.model
+found = Section.__subclasses__()
 for kind in found: found += kind.__subclasses__()
 ours = [kind for kind in found if kind.__module__.startswith('etcd_dr')]
 print(len(ours) > 20, [kind.__name__ for kind in ours if kind.__pydantic_complete__])
@@ -36,7 +38,7 @@ def test_page_is_current_explains_what_is_required_and_has_an_example_that_works
         assert PAGE.read_text(encoding="utf-8") == made
 
 
-def test_no_schema_is_built_on_import() -> None:
+def test_no_configuration_schema_is_built_on_import() -> None:
     """pydantic takes milliseconds for each, and a command uses few of them."""
     assert subprocess.check_output([sys.executable, "-c", BUILT_ON_IMPORT], text=True) == "True []\n"
 

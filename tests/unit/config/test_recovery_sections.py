@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.config import Target, parse_config, resolve_all
-from etcd_dr.config.load import named_files, shareable_yaml
+from etcd_dr.config.export import named_files, shareable_yaml
+from etcd_dr.config.layers import resolve_all
+from etcd_dr.config.load import parse_config
+from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError
 
 CLUSTER: dict[str, Any] = {"name": "prod", "store": "main", "etcd": {"endpoints": ["https://10.0.0.1:2379"]}}

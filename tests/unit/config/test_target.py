@@ -14,7 +14,10 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.config import Config, Target, parse_config, resolve_encryption, resolve_target
+from etcd_dr.config.layers import resolve_encryption, resolve_target
+from etcd_dr.config.load import parse_config
+from etcd_dr.config.model import Config
+from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
 from etcd_dr.wiring.recovery import recovery_limits
 from etcd_dr.workflows.recovery.work import TALOS_LIMITS, RecoveryLimits

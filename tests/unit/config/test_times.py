@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.config.cluster import check_cron
-from etcd_dr.config.fields import duration_text, long_duration_text, parse_duration, parse_long_duration
+from etcd_dr.config.durations import duration_text, long_duration_text, parse_duration, parse_long_duration
 
 SPELLINGS = {
     timedelta(0): ["0s"],

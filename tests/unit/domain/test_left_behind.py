@@ -11,7 +11,7 @@ import pytest
 from etcd_dr import boltdb
 from etcd_dr.domain.left_behind import KeptNode, KubernetesLeft, address_of, switch_off
 from etcd_dr.domain.nodes.surroundings import Machine, compare_left
-from etcd_dr.domain.objects.inventory import WORDS, find_left
+from etcd_dr.domain.objects.stale import WORDS, find_left
 from etcd_dr.hints import hint_commands
 from fakes.etcd_database import EtcdDatabase
 from fakes.stored_objects import key_of, stored

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from etcd_dr.domain.cluster_content import KnownUsers, LoginResult, StoredUser, known_users
+from etcd_dr.domain.auth_users import KnownUsers, LoginResult, StoredUser, known_users
 from etcd_dr.domain.nodes.surroundings import LoginInUse, compare_login
 from etcd_dr.domain.records import canonical_json
 

@@ -17,8 +17,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.operator.notifications import Ledger, Preferences, conditions_of, decide, runbook_page
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.domain.defragmentation import UpkeepRecord
-from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.upkeep.plan import PlannedMember, UpkeepPlan, plan_upkeep, short_liveness_probe
 from fakes.health_round import Members
 

@@ -10,16 +10,14 @@ from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
 
+from etcd_dr.domain.wal_requests import Compare, Delete, read_request
 from etcd_dr.domain.write_ahead_log import (
     HEAD_BYTES,
-    Compare,
-    Delete,
     WalIdentity,
     WalUnreadable,
     has_wal_entries,
     is_first_wal,
     read_log_file,
-    read_request,
     read_wal_identity,
 )
 from fakes.member_log import MemberLogFile, Request, condition, delete, framed, number, put, text, txn

@@ -13,9 +13,11 @@ import pytest
 import yaml
 from prometheus_client import CollectorRegistry, Gauge
 
-from etcd_dr.config import Config, parse_config
+from etcd_dr.config.load import parse_config
+from etcd_dr.config.model import Config
 from etcd_dr.errors import ConfigError, Failure
-from etcd_dr.operator.process import HealthAnswer, HttpServer, OperatorProcess, bind, build_app
+from etcd_dr.operator.http_server import HealthAnswer, HttpServer, bind, build_app
+from etcd_dr.operator.process import OperatorProcess
 from etcd_dr.web.site import StatusPage
 from fakes.context import fake_context
 from fakes.events import RecordingEvents

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from etcd_dr.adapters.codec.age import parse_recipients
 from etcd_dr.config.cluster import ClusterSection, RetentionSection, ScheduleSection, check_cron
 from etcd_dr.config.connections import EtcdSection
-from etcd_dr.config.fields import parse_duration, parse_long_duration
+from etcd_dr.config.durations import parse_duration, parse_long_duration
 from etcd_dr.config.model import NotificationSection, PageSection, ProxySection
 from etcd_dr.config.stores import S3Section, StoreSection
 from etcd_dr.errors import RecipientInvalid

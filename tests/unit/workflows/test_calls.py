@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from threading import Event
 
-from etcd_dr.workflows.objects.restore import Calls
+from etcd_dr.workflows.objects.call_pool import Calls
 
 
 def test_no_more_calls_run_than_may_and_what_one_raises_is_returned() -> None:

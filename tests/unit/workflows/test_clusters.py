@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.stores import StoreSection, read_store
+from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json

@@ -27,7 +27,7 @@ from etcd_dr.adapters.codec.unpacking import UNPACKED, Part, Unpacker, unpacker
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
 from etcd_dr.errors import IdentityMissing, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import Write
+from etcd_dr.ports.codec import Write
 
 __all__ = [
     "AgeIdentity",

@@ -39,7 +39,7 @@ from etcd_dr.errors import (
     UnsupportedFormat,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import Write
+from etcd_dr.ports.codec import Write
 
 _SILENCE_SECONDS = 300.0
 """The idle timeout for `age`, which gives the user time to find and touch a hardware key."""

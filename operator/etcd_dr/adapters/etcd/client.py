@@ -6,14 +6,11 @@ read and validated again for each connection.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 
-import bcrypt
 import grpc
 
-from etcd_dr.adapters.connections import as_now, members_in_pods, password_of
 from etcd_dr.adapters.etcd.changes import MAX_ANSWER_BYTES, GrpcChangeFeed
 from etcd_dr.adapters.etcd.connection import (
     EVERY_KEY,
@@ -32,26 +29,16 @@ from etcd_dr.adapters.etcd.failures import (
 from etcd_dr.adapters.etcd.history import MAX_HISTORY_BYTES, MemberHistory
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.snapshot_stream import GrpcSnapshotStream
+from etcd_dr.adapters.member_routing import members_in_pods
 from etcd_dr.config.connections import EtcdSection
-from etcd_dr.config.target import Discovery
 from etcd_dr.domain.cluster import Alarm, KeyCount, Member, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.nodes.surroundings import LoginInUse
-from etcd_dr.domain.text import host_and_port
 from etcd_dr.errors import (
-    ConfigError,
     EtcdError,
-    MemberNotAsked,
-    MemberUnreachable,
     RevisionUnavailable,
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
-
-_COST = 10  # Go's bcrypt.DefaultCost, the default of etcd's --bcrypt-cost
-_MOST_COST = 16  # 15 s on a slow machine
-_MOST_BYTES = 72
-_HASH = re.compile(rb"\$2[abxy]?\$(\d\d)\$[./A-Za-z0-9]{53}")
 
 
 class _Client:
@@ -317,76 +304,3 @@ def _member(row: rpc_pb2.Member) -> Member:
         client_urls=tuple(row.clientURLs),
         is_learner=row.isLearner,
     )
-
-
-def discover_endpoints(discovery: Discovery) -> tuple[str, ...]:
-    """Look up the members' client URLs in DNS SRV records, and return them with the HTTPS URLs first.
-
-    Like etcdctl (client/pkg/srv/srv.go, GetClient), this queries `_etcd-client-ssl._tcp.DOMAIN` for HTTPS and
-    `_etcd-client._tcp.DOMAIN` for HTTP. A service name is appended to the first label, as in `_etcd-client-ssl-NAME`.
-    The search list in /etc/resolv.conf applies.
-
-    Raises ConfigError if there are no records, and MemberUnreachable if the lookup fails.
-    """
-    from dns.exception import DNSException  # noqa: PLC0415 - dnspython is as slow to import as grpc
-    from dns.resolver import NXDOMAIN, NoAnswer, resolve  # noqa: PLC0415
-
-    queried_names = []
-    urls = []
-    for scheme, service in (("https", "etcd-client-ssl"), ("http", "etcd-client")):
-        if scheme == "http" and not discovery.takes_plain:
-            continue
-        suffix = f"-{discovery.service}" if discovery.service else ""
-        name = f"_{service}{suffix}._tcp.{discovery.domain}"
-        queried_names.append(name)
-        try:
-            records = list(resolve(name, "SRV", search=True))
-        except (NXDOMAIN, NoAnswer):
-            continue
-        except DNSException as error:
-            raise MemberUnreachable(
-                f"DNS SRV lookup of the etcd members failed: {error}",
-                subject=name,
-                next_step="Check /etc/resolv.conf, or specify the members with --endpoints https://HOST:2379.",
-            ) from error
-        records.sort(key=lambda record: (record.priority, -record.weight, str(record.target)))
-        urls += [f"{scheme}://{host_and_port(str(record.target).rstrip('.'), record.port)}" for record in records]
-    if not urls:
-        raise ConfigError(
-            "no DNS SRV records found for the etcd members",
-            subject=discovery.domain,
-            next_step=hint(
-                "Check the SRV records:",
-                *(ShellCommand(f"dig +short SRV {name}") for name in queried_names),
-                "Alternatively, specify the members with --endpoints https://HOST:2379.",
-            ),
-        )
-    return tuple(dict.fromkeys(urls))
-
-
-class ConfiguredLogin:
-    """Hashes and checks the configured etcd password with bcrypt, as etcd does (auth/store.go).
-
-    Passwords are truncated to 72 bytes, because Go's bcrypt ignores the rest and Python's bcrypt rejects it. A stored
-    hash whose cost factor would take minutes to check is treated as a mismatch.
-    """
-
-    def __init__(self, section: EtcdSection) -> None:
-        self._section = section
-
-    @property
-    def in_use(self) -> LoginInUse:
-        section = self._section
-        with suppress(ConfigError, MemberNotAsked):  # reported later, when connecting to a member
-            section = as_now(section)
-        return LoginInUse(user=section.username or "", has_certificate=section.cert is not None)
-
-    def fits(self, stored: bytes) -> bool:
-        match = _HASH.fullmatch(stored)
-        return match is not None and int(match[1]) <= _MOST_COST and bcrypt.checkpw(self._password(), stored)
-
-    def hashed(self) -> bytes:
-        return bcrypt.hashpw(self._password(), bcrypt.gensalt(_COST, prefix=b"2a"))
-
-    def _password(self) -> bytes:
-        return password_of(as_now(self._section)).encode()[:_MOST_BYTES]

@@ -32,15 +32,7 @@ import grpc.experimental
 from google.protobuf.message_factory import GetMessageClass
 
 from etcd_dr import __version__
-from etcd_dr.adapters.connections import (
-    Endpoint,
-    TlsMaterial,
-    as_now,
-    locate,
-    password_of,
-    read_tls_material,
-    trusting_context,
-)
+from etcd_dr.adapters.connections import Endpoint, TlsMaterial, password_of, read_tls_material, trusting_context
 from etcd_dr.adapters.etcd.diagnosis import explain_connection
 from etcd_dr.adapters.etcd.failures import (
     behind_proxy,
@@ -56,6 +48,7 @@ from etcd_dr.adapters.etcd.failures import (
 )
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.relay import TlsRelay
+from etcd_dr.adapters.member_routing import as_now, locate
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.text import host_and_port
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError

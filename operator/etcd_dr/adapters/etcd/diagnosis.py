@@ -8,17 +8,15 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.adapters.connection_diagnosis import EXPIRY_FAULTS, Reason, why_not
 from etcd_dr.adapters.connections import (
-    EXPIRY_FAULTS,
     ClientIdentity,
     Endpoint,
-    Reason,
     TlsMaterial,
     accepting_context,
     extensions_of,
     openssl_hint,
     trusting_context,
-    why_not,
 )
 from etcd_dr.adapters.etcd.failures import CHECK_HEALTH_HINT
 from etcd_dr.errors import (

@@ -14,8 +14,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.adapters.kubernetes.fields import parse_time
 from etcd_dr.adapters.kubernetes.login import open_server
-from etcd_dr.adapters.kubernetes.requests import parse_time
 from etcd_dr.domain.left_behind import WEBHOOK_KINDS, ClosedWebhook
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.domain.text import one_line

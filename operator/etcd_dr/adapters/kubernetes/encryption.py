@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.padding import PKCS7
 
 from etcd_dr.adapters.local_files import read_named
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.snapshots.companions import PROVIDERS, SEALED
+from etcd_dr.domain.snapshots.key_files import PROVIDERS, SEALED
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 

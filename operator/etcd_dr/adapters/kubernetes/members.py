@@ -22,12 +22,12 @@ from functools import cache, cached_property
 from queue import Empty, SimpleQueue
 
 from etcd_dr.adapters.connections import Endpoint, parse_endpoint
+from etcd_dr.adapters.etcd_settings import ConfigFile, EtcdSettings
 from etcd_dr.adapters.kubernetes.port_forward import PortForward
 from etcd_dr.adapters.kubernetes.secrets import ClientFiles
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi, open_statefulset
-from etcd_dr.adapters.platforms.settings import ConfigFile, EtcdSettings
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
-from etcd_dr.domain.members.cluster_view import is_loopback, place_of
+from etcd_dr.domain.members.urls import is_loopback, place_of
 from etcd_dr.domain.nodes.clients import PodEtcd
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, ConfigError, KubernetesError, MemberNotAsked

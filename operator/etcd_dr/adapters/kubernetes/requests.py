@@ -11,7 +11,7 @@ The schemas are in charts/etcd-dr/files/crds, and the interfaces are in `ports/o
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -20,9 +20,9 @@ from typing import Any, Literal
 from pydantic import ValidationError
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi, Watch
+from etcd_dr.adapters.kubernetes.fields import _without_empty, parse_time
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.documents.requests import DrillResourceResult, SnapshotResourceResult
-from etcd_dr.domain.operator.leadership import LeaseRecord, lease_name
 from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
 from etcd_dr.domain.operator.requests import (
     NO_CAUTION,
@@ -39,7 +39,6 @@ from etcd_dr.domain.operator.requests import (
 from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import ApiDenied, Failure
 from etcd_dr.hints import ShellCommand, hint, truncate_hint
-from etcd_dr.ports.kubernetes import Document
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
 
 GROUP_VERSION = "etcd-dr.io/v1alpha1"
@@ -52,81 +51,8 @@ _RECORD_LABEL = "etcd-dr.io/record"
 _CLUSTER_LABEL = "etcd-dr.io/cluster"
 _NAME_CHARACTERS = re.compile(r"[^a-z0-9.-]")
 _DEFAULT_STATUS_REASON = "WaitingForOperator"
-_GROUP_LABEL = "etcd-dr.io/leases"
-_WANTED_BY = "etcd-dr.io/wanted-by"
-_LEADER_STATUS = "etcd-dr.io/leader-status"
-_TIME = "%Y-%m-%dT%H:%M:%S.%fZ"
 _OWNER = "etcd-dr"
 _MESSAGE_LIMIT = 1000  # the API server rejects core/v1 Event messages longer than 1024
-
-
-class KubernetesLeases:
-    """Stores the leader election state of a group of operator replicas in one Lease per etcd cluster.
-
-    A label identifies the group. Takeover requests (`wanted_by`) and the leader's status are annotations, so that the
-    Lease fields keep their standard meaning. `seconds` is the timeout for each API call.
-    """
-
-    def __init__(self, api: KubernetesApi, *, group: str, clusters: Iterable[str], seconds: float) -> None:
-        self._api = api
-        self._group = group
-        self._seconds = seconds
-        self._clusters = {lease_name(group, cluster): cluster for cluster in clusters}
-        self._path = f"/apis/coordination.k8s.io/v1/namespaces/{api.namespace}/leases"
-
-    def list(self) -> tuple[LeaseRecord, ...]:
-        # Omit resourceVersion, so that the API server reads from etcd instead of its cache.
-        listing = self._api.get(self._path, seconds=self._seconds, labelSelector=f"{_GROUP_LABEL}={self._group}")
-        records = map(self._record, listing.get("items") or ())
-        return tuple(record for record in records if record.cluster)
-
-    def put(self, record: LeaseRecord) -> LeaseRecord:
-        name = lease_name(self._group, record.cluster)
-        metadata: Document = {
-            "name": name,
-            "labels": {_GROUP_LABEL: self._group, "app.kubernetes.io/managed-by": "etcd-dr"},
-        }
-        if record.version:
-            metadata["resourceVersion"] = record.version
-        if annotations := _without_empty({_WANTED_BY: record.wanted_by, _LEADER_STATUS: record.status}):
-            metadata["annotations"] = annotations
-        body = {
-            "apiVersion": "coordination.k8s.io/v1",
-            "kind": "Lease",
-            "metadata": metadata,
-            "spec": {
-                "holderIdentity": record.holder,
-                "leaseDurationSeconds": max(1, round(record.lease_seconds)),
-                "leaseTransitions": record.transitions,
-                "acquireTime": _micro_time(record.acquired_at),
-                "renewTime": _micro_time(record.renewed_at),
-            },
-        }
-        if not record.version:
-            return self._record(self._api.create(self._path, body, seconds=self._seconds))
-        return self._record(self._api.replace(f"{self._path}/{name}", body, seconds=self._seconds))
-
-    def _record(self, document: Document) -> LeaseRecord:
-        """Parse a Lease. Missing fields are treated as empty, because another program may have written it."""
-        metadata: Document = document.get("metadata") or {}
-        spec: Document = document.get("spec") or {}
-        annotations: Document = metadata.get("annotations") or {}
-        return LeaseRecord(
-            cluster=self._clusters.get(str(metadata.get("name")), ""),
-            holder=str(spec.get("holderIdentity") or ""),
-            transitions=int(spec.get("leaseTransitions") or 0),
-            lease_seconds=float(spec.get("leaseDurationSeconds") or 0),
-            acquired_at=parse_time(spec.get("acquireTime")),
-            renewed_at=parse_time(spec.get("renewTime")),
-            wanted_by=str(annotations.get(_WANTED_BY) or ""),
-            status=str(annotations.get(_LEADER_STATUS) or ""),
-            version=str(metadata.get("resourceVersion") or ""),
-        )
-
-
-def _micro_time(timestamp: datetime | None) -> str | None:
-    """Format a timestamp as a meta/v1 MicroTime, which Leases use."""
-    return None if timestamp is None else timestamp.astimezone(UTC).strftime(_TIME)
 
 
 class KubernetesRequestApi:
@@ -368,11 +294,6 @@ def _compose_record(cluster: str, snapshot_id: str) -> dict[str, Any]:
     }
 
 
-def _without_empty(document: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy without None values and empty strings, which API servers up to 1.20 treat as null."""
-    return {key: value for key, value in document.items() if value is not None and value != ""}
-
-
 def time_text(timestamp: datetime | None) -> str | None:
     return time_document(timestamp) if timestamp else None
 
@@ -470,11 +391,3 @@ def _parsed_failure(status: Mapping[str, Any]) -> Failure | None:
 
 def _mapping(value: object) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}
-
-
-def parse_time(text: object) -> datetime | None:
-    """Parse an RFC 3339 timestamp as a UTC datetime. Return None if it is missing or invalid."""
-    try:
-        return datetime.fromisoformat(text).astimezone(UTC) if isinstance(text, str) and text else None
-    except ValueError:
-        return None

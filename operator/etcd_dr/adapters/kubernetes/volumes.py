@@ -14,8 +14,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from etcd_dr.adapters.kubernetes.statefulset import VOLUMES, StatefulSetApi
-from etcd_dr.adapters.platforms.keeper import KEEPER_OF
-from etcd_dr.domain.nodes.statefulset import Document
+from etcd_dr.domain.nodes.statefulset import KEEPER_OF, Document
 from etcd_dr.domain.text import for_count
 from etcd_dr.errors import NodeFault, ResourceMissing
 from etcd_dr.hints import ShellCommand, hint

@@ -21,18 +21,19 @@ from pathlib import Path
 import yaml
 
 from etcd_dr.adapters.etcd_programs import choose_program
-from etcd_dr.adapters.local_cluster import EtcdProcess, LocalAuthority, MemberSettings, TlsFiles, hasty_flags
-from etcd_dr.adapters.local_files import OTHER_SCRATCH_DIR
+from etcd_dr.adapters.local_cluster import EtcdProcess, MemberSettings, hasty_flags
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.programs import free_ports, start_child
-from etcd_dr.domain.cluster import EtcdVersion, plain_environment
+from etcd_dr.adapters.scratch import OTHER_SCRATCH_DIR
 from etcd_dr.domain.database import DATABASE
+from etcd_dr.domain.etcd_version import EtcdVersion, plain_environment
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.upgrades.rehearsal import Stand, rehearsed_start
 from etcd_dr.errors import Cancelled, EtcdError, LocalStorageFull, MemberUnreachable, ToolFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Clock
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
-from etcd_dr.ports.machine import EtcdProgram, EtcdPrograms, RunningMember, StartProgress
+from etcd_dr.ports.programs import EtcdProgram, EtcdPrograms, RunningMember, StartProgress
 
 Connect = Callable[[str, TlsFiles], tuple[EtcdMember, EtcdAdmin]]
 """A function that creates the member and admin gRPC clients for an endpoint."""

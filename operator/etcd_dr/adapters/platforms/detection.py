@@ -10,10 +10,10 @@ from contextlib import suppress
 from functools import partial
 from pathlib import PurePosixPath
 
+from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms import pod_scripts
 from etcd_dr.adapters.platforms.examination import CLIENT_FLAGS, Answers, Probe
 from etcd_dr.adapters.platforms.manifest import ManifestUnreadable, describe_pod, host_path, read_manifest
-from etcd_dr.adapters.platforms.settings import READ_CONFIG
 from etcd_dr.adapters.platforms.shell import Visit
 from etcd_dr.adapters.platforms.systemd import PROPERTIES, SystemdService, Unit
 from etcd_dr.config.connections import StaticPodSection, SystemdSection

@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from etcd_dr.adapters.etcd_settings import EtcdSettings
 from etcd_dr.adapters.platforms.data_directory import path_status
-from etcd_dr.adapters.platforms.settings import EtcdSettings
 from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
 from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.etcd import Launch

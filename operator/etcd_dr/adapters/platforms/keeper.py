@@ -29,7 +29,14 @@ from etcd_dr.adapters.platforms.scripts import PREAMBLE
 from etcd_dr.adapters.platforms.selinux import READ_CONTEXTS, Levels, stable_level
 from etcd_dr.adapters.platforms.shell import checked
 from etcd_dr.adapters.programs import Completed, Feed, Write
-from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetReport, container_status, expanded
+from etcd_dr.domain.nodes.statefulset import (
+    KEEPER_OF,
+    Document,
+    StatefulSet,
+    StatefulSetReport,
+    container_status,
+    expanded,
+)
 from etcd_dr.errors import (
     ApiDenied,
     ApiUnreachable,
@@ -45,8 +52,6 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
-KEEPER_OF = "etcd-dr.io/keeper-of"
-"""The label that identifies a utility pod's StatefulSet."""
 MEMBER = "etcd-dr.io/member"
 """The label that identifies the etcd pod whose PVCs a utility pod mounts."""
 LOOK_EVERY_SECONDS = 0.25

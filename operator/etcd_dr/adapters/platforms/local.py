@@ -24,12 +24,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from etcd_dr.adapters.etcd_settings import READ_CONFIG, ConfigFile, EtcdSettings, hidden_by
 from etcd_dr.adapters.local_files import put_over
 from etcd_dr.adapters.platforms.examination import PRINT_VERSION, Probe, printed_version, with_setup
 from etcd_dr.adapters.platforms.node import EtcdService, NodeGroup, ShellNode
-from etcd_dr.adapters.platforms.settings import READ_CONFIG, ConfigFile, EtcdSettings, hidden_by
 from etcd_dr.adapters.platforms.shell import LOG_LINES, LocalShell, Shell, Visit
-from etcd_dr.adapters.programs import Matches, find_process, log_tail, runs_etcd_with, start_detached
+from etcd_dr.adapters.processes import Matches, find_process, runs_etcd_with
+from etcd_dr.adapters.programs import log_tail, start_detached
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
 from etcd_dr.domain.nodes.report import NodeReport

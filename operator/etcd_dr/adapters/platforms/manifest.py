@@ -16,7 +16,7 @@ from typing import Any
 
 import yaml
 
-from etcd_dr.adapters.platforms.settings import ConfigFile, EtcdSettings
+from etcd_dr.adapters.etcd_settings import ConfigFile, EtcdSettings
 from etcd_dr.domain.nodes.etcd import ConfigFault, Launch, parse_flags
 from etcd_dr.domain.nodes.probes import liveness_seconds
 from etcd_dr.domain.nodes.report import PodManifest

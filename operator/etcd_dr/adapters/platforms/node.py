@@ -12,11 +12,11 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path, PurePosixPath
 
+from etcd_dr.adapters.etcd_settings import config_to_join
 from etcd_dr.adapters.platforms import scripts
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.examination import Probe
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles, read_member_records
-from etcd_dr.adapters.platforms.settings import config_to_join
 from etcd_dr.adapters.platforms.shell import Shell, Visit
 from etcd_dr.adapters.platforms.this_host import open_shell
 from etcd_dr.adapters.programs import Write

@@ -17,6 +17,7 @@ from functools import cached_property
 from typing import Any
 
 from etcd_dr.adapters.context import CancellablePause
+from etcd_dr.adapters.etcd_settings import READ_CONFIG, ConfigFile, EtcdSettings, Joining, variable
 from etcd_dr.adapters.kubernetes.owners import find_owners, need_paused_owners
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi, open_statefulset
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
@@ -29,7 +30,6 @@ from etcd_dr.adapters.platforms.keeper import (
 )
 from etcd_dr.adapters.platforms.node import EtcdService
 from etcd_dr.adapters.platforms.scheduling_gate import LAST_LOG_ANNOTATION, Gate
-from etcd_dr.adapters.platforms.settings import READ_CONFIG, ConfigFile, EtcdSettings, Joining, variable
 from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
 from etcd_dr.config.connections import ControlPlaneSection, PodsSection
 from etcd_dr.domain.nodes.etcd import DataState, Launch, parse_flags, refuse_forced

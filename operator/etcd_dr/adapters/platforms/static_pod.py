@@ -23,6 +23,7 @@ from functools import partial
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
+from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms import pod_scripts, scripts
 from etcd_dr.adapters.platforms.examination import CLIENT_FLAGS, Answers, Probe, unit_state
 from etcd_dr.adapters.platforms.manifest import (
@@ -34,7 +35,6 @@ from etcd_dr.adapters.platforms.manifest import (
     read_manifest,
 )
 from etcd_dr.adapters.platforms.node import KUBELET, EtcdService, NodeGroup, open_over_ssh
-from etcd_dr.adapters.platforms.settings import READ_CONFIG
 from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
 from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
 from etcd_dr.domain.members.observation import Answer

@@ -26,10 +26,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import PurePosixPath
 
+from etcd_dr.adapters.etcd_settings import READ_CONFIG, ConfigFile, EtcdSettings, hidden_by, settings_in
 from etcd_dr.adapters.platforms import scripts
 from etcd_dr.adapters.platforms.examination import PRINT_VERSION, Probe, printed_version, unit_state, with_setup
 from etcd_dr.adapters.platforms.node import EtcdService, NodeGroup, open_over_ssh
-from etcd_dr.adapters.platforms.settings import READ_CONFIG, ConfigFile, EtcdSettings, hidden_by, settings_in
 from etcd_dr.adapters.platforms.shell import Visit, checked
 from etcd_dr.adapters.programs import Completed
 from etcd_dr.config.connections import ControlPlaneSection, SystemdSection

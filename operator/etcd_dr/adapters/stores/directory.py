@@ -39,15 +39,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, TokenSource
-from etcd_dr.ports.object_store import (
-    NO_SIGNATURES,
-    OnOmitted,
-    PresignedUrl,
-    Signatures,
-    StoreEntry,
-    StoreGuarantees,
-    UnfinishedUpload,
-)
+from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
 if TYPE_CHECKING:  # `snapshot list --store DIR` avoids loading the configuration models
     from etcd_dr.config.stores import DirectorySection

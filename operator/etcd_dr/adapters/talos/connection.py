@@ -19,7 +19,7 @@ from grpclib.const import Status
 from grpclib.encoding.proto import ProtoCodec
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 
-from etcd_dr.adapters.connections import EXPIRY_FAULTS, HUNG_UP, fault_of, why_not
+from etcd_dr.adapters.connection_diagnosis import EXPIRY_FAULTS, HUNG_UP, fault_of, why_not
 from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 from etcd_dr.adapters.talos.proto import common_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext, own_certificate, tls_context

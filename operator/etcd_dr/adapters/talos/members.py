@@ -11,16 +11,13 @@
 from __future__ import annotations
 
 import os
-import re
 import threading
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
 from urllib.parse import urlsplit
-
-import yaml
 
 from etcd_dr import boltdb
 from etcd_dr.adapters.member_probe import addresses_behind
@@ -35,150 +32,25 @@ from etcd_dr.adapters.talos.talosconfig import (
     parse_address,
     read_talosconfig,
 )
-from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, MemberList, MemberStatus
-from etcd_dr.domain.database import DatabasePeek, HashKv
-from etcd_dr.domain.members.member_records import V2_MARKS
+from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Certificate, CertificateRole, HttpProbe, MemberMetrics
 from etcd_dr.domain.nodes.talos import (
-    DATABASE_FILE,
     ETCD_SPEC,
-    MACHINE_CONFIG,
     TalosRole,
     etcd_quota_bytes,
     started_with,
 )
-from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits, companion_name
-from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.domain.snapshots.stream import StreamCheck
-from etcd_dr.domain.write_ahead_log import written_part
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, Failure
-from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.context import Cancellation, Clock, raise_if_cancelled
-from etcd_dr.ports.control_plane import TalosFleet, TalosNode
+from etcd_dr.ports.context import Clock
+from etcd_dr.ports.control_plane import TalosNode
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, SnapshotStream
-from etcd_dr.ports.machine import GatheredFiles, ScratchSpace
+from etcd_dr.ports.machine import ScratchSpace
 
-_MEMBER = DATABASE_FILE.removesuffix("/snap/db")
-_STALL_SECONDS = 10.0
-_LONGEST_MARK = max(map(len, V2_MARKS))
 _DISCOVERY_SECONDS = 2.0
 _COPY_STALL_SECONDS = 30.0
-_CONFIG_CALL_SECONDS = 5.0
-_CONFIG_PATH = "/system/state/config.yaml"  # the path on the STATE partition
-_CONFIG_IDS = ("v1alpha1", "persistent")  # the active configuration, then the one stored on disk
-
-
-class TalosMemberFiles:
-    """Reads a member's data directory through the Talos API, which requires the os:admin role.
-
-    The API cannot seek, so the database, which may be several gigabytes, must be read from a snapshot instead. WAL
-    files are searched while they are streamed, because the operator has little memory and checks all nodes at once.
-
-    `remaining_seconds` returns the time left for all operations combined.
-    """
-
-    def __init__(self, node: TalosNode, *, left: Callable[[], float], cancellation: Cancellation) -> None:
-        self._node = node
-        self._left = left
-        self._cancellation = cancellation
-        self._sizes = {"snap": self._listed("snap"), "wal": self._listed("wal")}
-        self.snapshots: Sequence[str] = [name for name in self._sizes["snap"] if name.endswith(".snap")]
-        self.logs: Sequence[str] = [name for name in self._sizes["wal"] if name.endswith(".wal")]
-
-    def database(self) -> DatabasePeek:
-        raise PeekFailed(
-            "cannot read the database: etcd is not responding, and Talos provides access only through etcd"
-        )
-
-    def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
-        with closing(self._pieces(name)) as chunks:
-            if name.endswith(".wal") and limit_bytes is None:
-                return written_part(chunks)
-            content = bytearray()
-            for chunk in chunks:
-                content += chunk
-                if limit_bytes is not None and len(content) >= limit_bytes:
-                    break
-            if limit_bytes is not None:
-                del content[limit_bytes:]
-            return bytes(content)
-
-    def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        offsets: dict[str, int | None] = {}
-        for name in names:
-            with closing(self._pieces(name)) as chunks:
-                offset = _last_mark(chunks)
-            if offset is not None:
-                offsets[name] = offset
-        return offsets
-
-    def _pieces(self, name: str) -> Generator[bytes]:
-        """Yield the chunks of a file, then raise EtcdError if the download was truncated.
-
-        Talos reports a failed read as a normal end of file (see `TalosNode`), so the size is checked against the
-        directory listing.
-        """
-        directory = "wal" if name.endswith(".wal") else "snap"
-        received_bytes = 0
-        path = f"{_MEMBER}/{directory}/{name}"
-        with (
-            self._node.read_stream(path, stall_deadline=_STALL_SECONDS, total_deadline=self._left()) as stream,
-            self._cancellation.on_cancel(stream.cancel),
-        ):
-            for chunk in stream:
-                received_bytes += len(chunk.blob)
-                yield chunk.blob
-        size = self._sizes[directory].get(name, 0)
-        if received_bytes < size:
-            raise EtcdError(
-                f"the download of {name} was truncated after {received_bytes} of {size} bytes",
-                subject=self._node.address,
-                next_step=hint("Try again. To check the node, run:", ShellCommand("etcd-dr doctor")),
-            )
-
-    def _listed(self, directory: str) -> Mapping[str, int]:
-        path = f"{_MEMBER}/{directory}"
-        entries = self._node.list_directory(path, deadline=self._left())
-        if entries is None:
-            raise EtcdError(
-                f"{path} does not exist",
-                subject=self._node.address,
-                next_step=hint("Check the state of etcd on this node:", ShellCommand("etcd-dr doctor")),
-            )
-        return {entry.name.rpartition("/")[2]: entry.size_bytes for entry in entries}
-
-
-def _last_mark(chunks: Iterable[bytes]) -> int | None:
-    """Return the offset of the last v2 request marker in the written part of a WAL file, or None if it has no marker.
-
-    Each record has an 8-byte header with a 7-byte length and a byte that encodes the padding (wal/encoder.go). A length
-    of zero marks the end of the written part.
-    """
-    marker_offset: int | None = None
-    buffer = b""
-    buffer_offset = 0
-    record_offset = 0
-    for chunk in chunks:
-        buffer += chunk
-        index = max(map(buffer.rfind, V2_MARKS))
-        if index >= 0:
-            marker_offset = buffer_offset + index
-
-        while record_offset + 8 <= buffer_offset + len(buffer):
-            index = record_offset - buffer_offset
-            size = int.from_bytes(buffer[index : index + 7], "little")
-            padding = buffer[index + 7]
-            if not size:
-                return marker_offset
-            record_offset += 8 + size + (padding & 7 if padding >> 7 else 0)
-
-        # Keep any header or marker that may continue in the next chunk.
-        consumed = max(0, min(record_offset - buffer_offset, len(buffer) - _LONGEST_MARK + 1))
-        buffer = buffer[consumed:]
-        buffer_offset += consumed
-    return marker_offset
 
 
 @dataclass(slots=True)
@@ -474,61 +346,3 @@ class TalosMemberProbe:
             return Answer((own_certificate(self.fleet.context()).certificate,))
         except ConfigError as error:
             return Answer.failed(Failure.of(error))
-
-
-@dataclass(frozen=True, slots=True)
-class MachineConfigs:
-    """A `CompanionSource` that collects the original machine configuration of every Talos node.
-
-    The configuration is needed to replace a node. It contains the cluster's secrets, so reading it requires os:admin.
-    """
-
-    fleet: TalosFleet
-
-    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        files: list[CompanionFile] = []
-        missing: list[MissingCompanion] = []
-        remaining_bytes = limits.total_bytes
-        try:
-            addresses = self.fleet.nodes()
-        except (EtcdError, ConfigError) as error:
-            return GatheredFiles(missing=(MissingCompanion(name=f"talos{_CONFIG_PATH}", reason=error.message),))
-        for address in addresses:
-            raise_if_cancelled(cancellation)
-            body = b""
-            reason = "the node has no machine configuration"
-            try:
-                body = _machine_config(self.fleet, address)
-            except (EtcdError, ConfigError) as error:
-                reason = error.message
-            if body and (len(body) > remaining_bytes or len(files) >= limits.files):
-                body = b""
-                reason = "the size or count limit for companion files was exceeded"
-            host = _host_of(address)
-            if body:
-                files.append(CompanionFile(companion_name(host, _CONFIG_PATH), 0o600, body))
-                remaining_bytes -= len(body)
-            else:
-                missing.append(MissingCompanion(name=f"{host}{_CONFIG_PATH}", reason=reason))
-        return GatheredFiles(tuple(files), tuple(missing))
-
-
-def _host_of(address: str) -> str:
-    """Return the host of an address for use in a companion file name. IPv6 colons become hyphens."""
-    host = address.rpartition(":")[0] if address.count(":") == 1 or address.startswith("[") else address
-    return re.sub(r"[^A-Za-z0-9._-]", "-", host.strip("[]"))
-
-
-def _machine_config(fleet: TalosFleet, address: str) -> bytes:
-    """Return a node's machine configuration as submitted, or reserialized if the original is unavailable (Talos
-    1.1).
-    """
-    with closing(fleet.open(address)) as node:
-        for resource_id in _CONFIG_IDS:
-            resource = node.resource(MACHINE_CONFIG, resource_id, deadline=_CONFIG_CALL_SECONDS)
-            if resource is not None:
-                text = (
-                    yaml.safe_dump(resource.spec, sort_keys=False) if isinstance(resource.spec, dict) else resource.spec
-                )
-                return resource.body or (text.encode() if isinstance(text, str) else b"")
-    return b""

@@ -18,11 +18,12 @@ from etcd_dr.cli.output import Cell, HintBlock, Page, hint_block, table
 from etcd_dr.cli.run import Run
 from etcd_dr.commands import ObjectsList
 from etcd_dr.documents.objects import DeletionListDocument, LoggedDeletionDocument, UnrecordedPeriodDocument
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.database import key_of
 from etcd_dr.domain.object_keys import ANY_PREFIX, likely_prefix, normal_prefix
 from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.domain.snapshots.selection import parse_moment
-from etcd_dr.domain.text import count, is_ahead, long_duration
+from etcd_dr.domain.text import count, long_duration
 from etcd_dr.domain.text import moment as moment_words
 from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import SnapshotNotFound, UsageError

@@ -16,8 +16,8 @@ from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import hint
 from etcd_dr.wiring.members import node_access
 from etcd_dr.wiring.recovery import restore_check_ports
-from etcd_dr.wiring.session import Choice, Session
 from etcd_dr.workflows.recovery.prerequisites import check_healthy_talos, check_plan, check_prerequisites
+from etcd_dr.workflows.recovery.session import Choice, Session
 
 _VERDICTS = {
     KitResult.PASSED: (0, "This machine is ready to run a restore."),

@@ -13,8 +13,8 @@ from etcd_dr.domain.recovery.journal import JournalProgress
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.wiring.session import Session
 from etcd_dr.workflows.recovery.run import end_hold
+from etcd_dr.workflows.recovery.session import Session
 
 _SECONDS = 120.0
 _HELD = (

@@ -11,7 +11,7 @@ from etcd_dr.cli.detection import combine_errors, detect_for_recovery, restore_w
 from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.prompts import Questions
 from etcd_dr.cli.run import Run
-from etcd_dr.config import Target
+from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, Server
 from etcd_dr.domain.snapshots.manifest import Manifest

@@ -14,6 +14,7 @@ from itertools import groupby
 from urllib.parse import urlsplit
 
 from etcd_dr.cli.output import STYLE_OF, Cell, HintBlock, Page, Part, Table, facts, hint_block, table
+from etcd_dr.domain.clock_skew import ago
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.owners import to_pause
@@ -33,7 +34,7 @@ from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.problems import problem_summary
 from etcd_dr.domain.recovery.steps import Step
-from etcd_dr.domain.text import ago, count, for_count, moment, plain, size, without_host
+from etcd_dr.domain.text import count, for_count, moment, plain, size, without_host
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.paste import Paste
 

@@ -35,7 +35,8 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import refusal_of
 from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.wiring.session import Choice, Look, Session, parse_plan_choice
+from etcd_dr.wiring.session import parse_plan_choice
+from etcd_dr.workflows.recovery.session import Choice, Look, Session
 
 
 def restore(invocation: Run, options: Restore) -> int:

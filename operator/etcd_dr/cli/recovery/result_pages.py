@@ -16,6 +16,7 @@ from etcd_dr.cli.recovery.pages import (
     as_sentence,
     loss_words,
 )
+from etcd_dr.domain.clock_skew import ago
 from etcd_dr.domain.recovery.assessment import Present
 from etcd_dr.domain.recovery.candidate import Way
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState
@@ -24,7 +25,7 @@ from etcd_dr.domain.recovery.problems import problem_summary
 from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.steps import AwaitJoined, MembersWait, TalosAwaitReady
-from etcd_dr.domain.text import ago, count, duration, for_count, moment, plain
+from etcd_dr.domain.text import count, duration, for_count, moment, plain
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.paste import Paste
 from etcd_dr.workflows.recovery.run import RecoveryOutcome

@@ -60,8 +60,9 @@ from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
-from etcd_dr.wiring.session import NAME_A_KEY, NO_CHOICE, Choice, Session, parse_plan_choice, parse_statements
-from etcd_dr.workflows.recovery.journal import OnEntry, known_plan
+from etcd_dr.wiring.session import parse_plan_choice, parse_statements
+from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
+from etcd_dr.workflows.journal.store import OnEntry, known_plan
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -71,7 +72,7 @@ from etcd_dr.workflows.recovery.run import (
     run_plan,
     unused_lock,
 )
-from etcd_dr.workflows.recovery.status import read_recoveries, read_recovery
+from etcd_dr.workflows.recovery.session import NAME_A_KEY, NO_CHOICE, Choice, Session
 
 
 def said_again(choice: Choice, chosen: Candidate) -> str:

@@ -9,9 +9,10 @@ from contextlib import ExitStack, closing, contextmanager
 from enum import Enum, auto
 from pathlib import Path
 
+from etcd_dr.cli.cluster_access import meant_cluster, open_meant_store
 from etcd_dr.cli.process import home_directory, stopped_by_signals, whoami
-from etcd_dr.cli.run import Run, meant_cluster, open_meant_store
-from etcd_dr.config import Target
+from etcd_dr.cli.run import Run
+from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.text import plain
 from etcd_dr.errors import (
@@ -29,8 +30,9 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring import layout_of
 from etcd_dr.wiring.members import open_control_plane
-from etcd_dr.wiring.session import Session, need_checked_members
+from etcd_dr.wiring.session import ConfiguredSessionDependencies
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.recovery.session import Session, need_checked_members
 
 
 class NodeSearch(Enum):
@@ -86,6 +88,7 @@ def open_session(
         if target.control_plane is not None:
             plane = stack.enter_context(closing(open_control_plane(target, context)))
         yield Session(
+            dependencies=ConfiguredSessionDependencies(),
             target=target,
             store=store,
             layout=layout,

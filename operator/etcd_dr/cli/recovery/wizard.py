@@ -25,7 +25,7 @@ from etcd_dr.cli.recovery.pages import (
     with_options,
 )
 from etcd_dr.cli.recovery.prompts import Questions
-from etcd_dr.cli.snapshots.show import parse_choice
+from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.commands import Meant
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, Statement
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, Way
@@ -36,7 +36,7 @@ from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
 from etcd_dr.domain.text import moment, plain
 from etcd_dr.errors import Cancelled, NothingPossible, UsageError
 from etcd_dr.hints import hint
-from etcd_dr.wiring.session import Choice, Look, Session
+from etcd_dr.workflows.recovery.session import Choice, Look, Session
 
 _DialogResult = TypeVar("_DialogResult", bound=tuple[Session, Plan] | None)
 

@@ -18,16 +18,18 @@ from typing import TYPE_CHECKING, TextIO
 
 from etcd_dr import boltdb
 from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.cli.cluster_access import Place, open_place
 from etcd_dr.cli.output import Cell, facts, written_to
 from etcd_dr.cli.process import stopped_by_signals
-from etcd_dr.cli.run import Place, Run, open_place
+from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.selection import choose_moment, only_trusted, parse_choice, usable_catalogue
 from etcd_dr.commands import SnapshotFetch
 from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, SnapshotFetchDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.changes.change_log import Moment
-from etcd_dr.domain.cluster import LEFT_BY_34, EtcdVersion, outgrows_default_quota, restore_by_hand, restore_tool
+from etcd_dr.domain.cluster import outgrows_default_quota
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.etcd_version import LEFT_BY_34, EtcdVersion, restore_by_hand, restore_tool
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, Server
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.companions import CompanionFile
@@ -40,8 +42,8 @@ from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import FileSink, check_new_directory, whole_file
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
-from etcd_dr.workflows.snapshots.companions import extract_companions, read_companions
-from etcd_dr.workflows.snapshots.stream import FetchedSnapshot, fetch_snapshot
+from etcd_dr.workflows.companions import extract_companions, read_companions
+from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.changes.build import BuiltMoment
@@ -206,7 +208,7 @@ def _fetch(
 
     ports = ConfiguredToolset(access.target, access.context, access.archive, environ=invocation.environment)
     if options.raised:
-        from etcd_dr.workflows.recovery.raise_revisions import fetch_raised  # Loads numpy.
+        from etcd_dr.workflows.snapshots.raise_revisions import fetch_raised  # Loads numpy.
 
         bumped = fetch_raised(restore_point, to.absolute(), ports=ports, files=files, overwrite=overwrite, known=known)
         return _Fetched(bumped.path, bumped.size_bytes, bumped.digest, bumped.revision, bumped.built, bumped.by)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from etcd_dr.cli.output import STYLE_OF, Page, Table, Word, hint_block, table
 from etcd_dr.cli.run import Run
 from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.companions import closed_secrets
+from etcd_dr.domain.snapshots.key_files import closed_secrets
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot

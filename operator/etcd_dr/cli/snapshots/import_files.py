@@ -8,9 +8,10 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from etcd_dr.cli.cluster_access import Place, open_place
 from etcd_dr.cli.output import Cell, Page, facts, hint_block
 from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Place, Run, open_place
+from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.formatting import proven_word
 from etcd_dr.cli.snapshots.save import parse_labels
 from etcd_dr.commands import SnapshotImport
@@ -18,7 +19,7 @@ from etcd_dr.documents.snapshot_commands import ImportedFileDocument, RejectedIm
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.snapshots.selection import parse_moment
 from etcd_dr.domain.text import count, moment, size
-from etcd_dr.domain.watched.files import FoundFile, with_clocks
+from etcd_dr.domain.watched.scan_plan import FoundFile, with_clocks
 from etcd_dr.errors import EtcdDrError, FileUnreadable, TimeUnknown, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue

@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+from etcd_dr.cli.cluster_access import Place, open_place
 from etcd_dr.cli.process import stopped_by_signals
-from etcd_dr.cli.run import Place, Run, open_place
+from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.selection import choose_moment, parse_choice
 from etcd_dr.commands import Meant
-from etcd_dr.config import Target
+from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.change_log import Moment
 from etcd_dr.domain.text import count
 from etcd_dr.domain.watched.file_kind import InspectedFile

@@ -12,9 +12,10 @@ from functools import partial
 
 from pydantic import ValidationError
 
+from etcd_dr.cli.cluster_access import Place, open_place
 from etcd_dr.cli.output import Cell, Page, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Place, Run, confirm, open_place
+from etcd_dr.cli.run import Run, confirm
 from etcd_dr.cli.snapshots.selection import choose, parse_choice
 from etcd_dr.commands import Meant, SnapshotDelete, SnapshotPin, SnapshotPrune, SnapshotUnpin
 from etcd_dr.config.cluster import RetentionSection
@@ -35,10 +36,11 @@ from etcd_dr.documents.retention import (
 )
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.changes.retention import moments_without
+from etcd_dr.domain.clock_skew import ago, table_age
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import RetentionDecision, RetentionPolicy
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.text import ago, count, plain, size, table_age
+from etcd_dr.domain.text import count, plain, size
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.changes.read import read_change_log
@@ -53,7 +55,8 @@ from etcd_dr.workflows.snapshots.removal import (
     pin_snapshot,
     unpin_snapshot,
 )
-from etcd_dr.workflows.snapshots.retention import RetentionOutcome, SweepOutcome, apply_retention, sweep_uploads
+from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
+from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
 
 
 def pin(invocation: Run, options: SnapshotPin) -> None:

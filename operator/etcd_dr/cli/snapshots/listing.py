@@ -13,8 +13,9 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice, pairwise
 
+from etcd_dr.cli.cluster_access import Place, open_place_to_read
 from etcd_dr.cli.output import Cell, Output, Page, Table, draw, hint_block, long_document_text, table
-from etcd_dr.cli.run import Place, Run, open_place_to_read
+from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.formatting import proven_word, signer_word
 from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.selection import find_log
@@ -31,13 +32,14 @@ from etcd_dr.documents.snapshots import (
     VanishedSnapshotDocument,
 )
 from etcd_dr.domain.changes.change_log import ChangeLog
+from etcd_dr.domain.clock_skew import table_age
 from etcd_dr.domain.layout import FORMAT_VERSION
 from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.judgement import judge_signatures
 from etcd_dr.domain.snapshots.keys import KeysAtHand, NeededKey, needed_keys
 from etcd_dr.domain.snapshots.selection import nobody_vouches
+from etcd_dr.domain.snapshots.signature_findings import judge_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, long_duration, moment, size, table_age
+from etcd_dr.domain.text import count, long_duration, moment, size
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.clusters import find_elsewhere
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue

@@ -17,9 +17,10 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
+from etcd_dr.cli.cluster_access import Place, open_place
 from etcd_dr.cli.output import Cell, Page, facts, hint_block
 from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Place, Run, open_place
+from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.fetch import check_file, fetch_file
 from etcd_dr.cli.snapshots.formatting import proof_table, proven_word, size_words
 from etcd_dr.commands import SnapshotSave

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from etcd_dr.cli.run import Place, Run
+from etcd_dr.cli.cluster_access import Place
+from etcd_dr.cli.run import Run
 from etcd_dr.commands import Meant
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment
 from etcd_dr.domain.changes.choosing import select_moment

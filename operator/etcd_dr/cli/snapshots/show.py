@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from etcd_dr.cli.cluster_access import open_place
 from etcd_dr.cli.output import (
     Cell,
     Page,
@@ -17,10 +18,10 @@ from etcd_dr.cli.output import (
     hint_block,
     table,
 )
-from etcd_dr.cli.run import Run, open_place
+from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.formatting import closed_page, proven_word, result_word, size_words
-from etcd_dr.cli.snapshots.listing import find_needed_keys, list_snapshots
-from etcd_dr.cli.snapshots.selection import choose, choose_moment, only_trusted, parse_choice, usable_catalogue
+from etcd_dr.cli.snapshots.listing import find_needed_keys
+from etcd_dr.cli.snapshots.selection import choose_moment, parse_choice
 from etcd_dr.cli.snapshots.usage import usage_page
 from etcd_dr.commands import SnapshotShow
 from etcd_dr.documents.records import ManifestDocument, PinDocument, UsageTableDocument, VerificationDocument
@@ -28,27 +29,18 @@ from etcd_dr.documents.snapshot_list import ListedSnapshotDocument
 from etcd_dr.documents.snapshot_show import ShownRestorePointDocument, SnapshotShowDocument
 from etcd_dr.documents.snapshots import NeededKeyDocument
 from etcd_dr.domain.changes.change_log import Moment
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.clock_skew import ago, is_ahead, table_age
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.health.findings.member_files import describe_downgrade
+from etcd_dr.domain.health.membership import advise
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.signatures import Standing
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import ago, count, duration, is_ahead, moment, size, table_age
+from etcd_dr.domain.text import count, duration, moment, size
 from etcd_dr.domain.usage import how_to_see_more
 from etcd_dr.hints import hint
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-
-__all__ = [
-    "choose",
-    "choose_moment",
-    "list_snapshots",
-    "only_trusted",
-    "parse_choice",
-    "proven_word",
-    "result_word",
-    "show",
-    "usable_catalogue",
-]
 
 
 def moment_facts(restore_point: Moment) -> Iterator[tuple[str, Cell]]:
@@ -228,10 +220,6 @@ def _companions_words(companions: CompanionsFacts) -> str:
 
 def _damage(invocation: Run, manifest: Manifest) -> Page:
     """Yield warnings about incorrect member records or an unfinished downgrade in the snapshot's database."""
-    # Imported here to keep the health rules out of `snapshot list`.
-    from etcd_dr.domain.health.findings.member_files import describe_downgrade
-    from etcd_dr.domain.health.membership import advise
-
     source = manifest.source
     database = manifest.database
     owner = source.member_name or source.member_id or "this snapshot"

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from etcd_dr.cli.cluster_access import open_place
 from etcd_dr.cli.output import Page, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals
-from etcd_dr.cli.run import Run, open_place
+from etcd_dr.cli.run import Run
 from etcd_dr.commands import SnapshotUndelete
 from etcd_dr.documents.retention import SnapshotUndeleteDocument
 from etcd_dr.documents.snapshots import HiddenSnapshotDocument
+from etcd_dr.domain.clock_skew import table_age
 from etcd_dr.domain.retention.undelete import UndeletePlan
-from etcd_dr.domain.text import count, moment, table_age
+from etcd_dr.domain.text import count, moment
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.undelete import prepare_undelete, undelete
 

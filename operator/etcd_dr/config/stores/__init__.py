@@ -27,7 +27,6 @@ from etcd_dr.domain.layout import FORMAT_VERSION, is_cluster_name
 
 __all__ = [
     "SAID",
-    "STRAY",
     "DirectorySection",
     "S3Section",
     "SaidStore",

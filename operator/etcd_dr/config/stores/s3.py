@@ -18,7 +18,8 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.connections import in_brackets
-from etcd_dr.config.fields import STRAY, CorrectableValue, Duration, FilePath, KindSection, PositiveDuration, Text
+from etcd_dr.config.durations import Duration, PositiveDuration
+from etcd_dr.config.fields import STRAY, CorrectableValue, FilePath, KindSection, Text
 from etcd_dr.domain.text import for_count
 
 _MIB = 1 << 20

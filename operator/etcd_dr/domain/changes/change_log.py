@@ -36,6 +36,7 @@ from typing import Literal
 
 from pydantic import AwareDatetime, Field, NonNegativeInt
 
+from etcd_dr.domain.clock_skew import IN_STEP, is_ahead
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId, parse_time_text, time_text
 from etcd_dr.domain.records import StoredRecord
@@ -43,7 +44,7 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.raised_revisions import is_one_history, revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import IN_STEP, is_ahead, long_duration
+from etcd_dr.domain.text import long_duration
 
 HIGHEST_REVISION = (1 << 63) - 1
 MAX_HEADER_BYTES = 64 << 10

@@ -15,11 +15,12 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from etcd_dr.domain.changes.change_log import STILL_RECORDED, ChangeLog, Covered, Moment
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.raised_revisions import History, revision_of, revisions_between, written_in
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Selection, Selector, need_one_history, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, is_ahead, long_duration
+from etcd_dr.domain.text import count, long_duration
 from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import hint

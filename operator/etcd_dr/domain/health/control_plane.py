@@ -8,9 +8,9 @@ from datetime import datetime
 from etcd_dr.domain.cluster import Alarm, Member, quorum_size
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.cluster_view import place_of
 from etcd_dr.domain.members.observation import NOT_ASKED, Answer, KubernetesStatus
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
+from etcd_dr.domain.members.urls import place_of
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport

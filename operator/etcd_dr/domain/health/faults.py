@@ -11,10 +11,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_dr.domain.findings import Code
-from etcd_dr.domain.health.log_causes import Cause, fill_hint
-from etcd_dr.domain.members.cluster_view import place_of, same_place
+from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.members.urls import place_of, same_place
 from etcd_dr.domain.nodes.etcd import DataState, Launch
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 _FULL_BYTES = 16 << 20  # With less free space, etcd soon fails to allocate its next WAL file.
 _FIRST_REVISION = 1  # The revision of a database that has never been written to.

@@ -15,14 +15,15 @@ messages differently. tests/real/test_log_causes.py checks the patterns against 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 
 from etcd_dr.domain.findings import Code
+from etcd_dr.domain.health.log_times import last_time, lines_since
 from etcd_dr.domain.text import one_line
-from etcd_dr.hints import ShellCommand, hint, hint_parts
+from etcd_dr.hints import ShellCommand, hint
 
 # Sources: embed/etcd.go (print), etcdmain/etcd.go in 3.4, and pkg/osutil/interrupt_unix.go (HandleInterrupts).
 _STARTED = re.compile(
@@ -56,12 +57,6 @@ _MOST_LINES = 3
 _LAST_LINES = 6
 _CRASH = re.compile(r"panic: |fatal error: ")
 """Matches the line that precedes a Go stack trace. The trace itself is too long to show in full."""
-_DATE = r"\d{4}-\d\d-\d\d"
-_CLOCK = r"\d\d:\d\d:\d\d(?:\.\d+)?"
-_BEHIND_UTC = timedelta(hours=12)  # The westernmost time zone is UTC-12.
-_YEARS = 9  # Leap days can be eight years apart, as in 2096 and 2104.
-_AHEAD = timedelta(days=30)
-"""A timestamp without a year is assigned to the previous year if it is more than this far in the future."""
 
 
 class Cause(StrEnum):
@@ -619,20 +614,6 @@ NO_IMAGE = LogCause(
 )
 
 
-def fill_hint(template: str, values: Mapping[str, object]) -> str:
-    """Fill in the `{placeholders}` in a hint template.
-
-    Within a command, each line of a multiline value becomes a separate command.
-    """
-    parts: list[str | ShellCommand] = []
-    for part in hint_parts(template):
-        if isinstance(part, ShellCommand):
-            parts.append(ShellCommand(part.text.format_map(values)))
-        else:
-            parts.append(part.format_map(values))
-    return hint(*parts)
-
-
 def since_last_start(log: Sequence[str]) -> Sequence[str]:
     """Return the log lines after etcd's most recent start or deliberate shutdown."""
     return _after_last(_STARTED, log)
@@ -725,82 +706,3 @@ def find_hints(findings: Sequence[LogFinding]) -> tuple[LogFinding, ...]:
 def find_cause(findings: Sequence[LogFinding]) -> LogFinding | None:
     """Return the first finding that identifies a fixable cause, or None."""
     return next((finding for finding in findings if finding.cause), None)
-
-
-def _in_utc(text: str) -> datetime:
-    return datetime.fromisoformat(text).replace(tzinfo=UTC)
-
-
-def _of_klog(match: re.Match[str], read_at: datetime) -> datetime:
-    """Parse a klog timestamp, such as `E1222 00:11:40.123456`, which has no year or time zone.
-
-    Assumes UTC and the most recent year in which the time is not in the future, allowing for clock skew.
-    """
-    month = int(match[1])
-    day = int(match[2])
-    clock = match[3]
-    latest = (read_at + _AHEAD).astimezone(UTC)
-    for year in range(latest.year, latest.year - _YEARS, -1):
-        try:
-            timestamp = _in_utc(f"{year}-{month:02}-{day:02}T{clock}")
-        except ValueError:  # February 29 does not exist in this year.
-            continue
-        if timestamp <= latest:
-            return timestamp
-    raise ValueError(match[0])
-
-
-_FORMATS: tuple[tuple[re.Pattern[str], Callable[[re.Match[str], datetime], datetime]], ...] = (
-    # The journal, container runtimes and zap's console encoder (Talos controllers). This prefix is exact, so it takes
-    # precedence over the program's own timestamp.
-    (re.compile(rf"^({_DATE}T{_CLOCK}(?:Z|[+-]\d\d:?\d\d))"), lambda match, _: datetime.fromisoformat(match[1])),
-    # zap's JSON encoder (etcd 3.5 and later), and the JSON and logfmt output of other programs.
-    (
-        re.compile(rf'(?:"ts":|"time":|\btime=)"({_DATE}T{_CLOCK}(?:Z|[+-]\d\d:?\d\d))"'),
-        lambda match, _: datetime.fromisoformat(match[1]),
-    ),
-    # component-base/logs/json, which the kubelet uses on Talos.
-    (re.compile(r'"ts":(\d{12,13}(?:\.\d+)?)\b'), lambda match, _: datetime.fromtimestamp(float(match[1]) / 1000, UTC)),
-    # The klog/v2 header. The kubelet always uses this format until it has loaded its configuration.
-    (re.compile(rf"^[IWEF](\d\d)(\d\d) ({_CLOCK})\s"), _of_klog),
-    # Go's log package, with an optional program name prefix. machined on Talos uses this format in UTC.
-    (re.compile(rf"^(?:\[\w+\] )?(\d{{4}}/\d\d/\d\d {_CLOCK}) "), lambda match, _: _in_utc(match[1].replace("/", "-"))),
-    # etcd 3.4 (coreos/pkg/capnslog, PrettyFormatter). The time zone is unknown, so assume the latest possible time.
-    (re.compile(rf"^({_DATE} {_CLOCK}) [A-Z] \| "), lambda match, _: _in_utc(match[1]) + _BEHIND_UTC),
-)
-
-
-def time_of(line: str, *, read_at: datetime) -> datetime | None:
-    """Return the timestamp of a log line, or None if it has no valid timestamp.
-
-    `read_at` is the node's time when the log was read. It is used to infer a missing year.
-    """
-    for pattern, parse in _FORMATS:
-        if match := pattern.search(line):
-            try:
-                return parse(match, read_at)
-            except (ValueError, OverflowError):  # The digits are not a valid date.
-                return None
-    return None
-
-
-def lines_since(log: Sequence[str], cutoff: datetime, *, read_at: datetime) -> Sequence[str]:
-    """Return the lines that follow the last log entry older than `cutoff`.
-
-    A line without a timestamp, such as part of a stack trace, belongs to the preceding entry, or to the first entry if
-    it starts the log. Future timestamps count as recent, because the clock may have been set back. If no line has a
-    timestamp, all lines are returned, because missing a current problem is worse than reporting an old one.
-    """
-    times = [time_of(line, read_at=read_at) for line in log]
-    older = [index for index, time in enumerate(times) if time is not None and time < cutoff]
-    if not older:
-        return log
-    start = older[-1] + 1
-    while start < len(log) and times[start] is None:
-        start += 1
-    return log[start:]
-
-
-def last_time(log: Sequence[str], *, read_at: datetime) -> datetime | None:
-    """Return the last timestamp in the log, or None if no line has a timestamp."""
-    return next((time for line in reversed(log) if (time := time_of(line, read_at=read_at)) is not None), None)

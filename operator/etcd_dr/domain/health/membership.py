@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.platforms import Platform
 from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint

@@ -10,9 +10,10 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cached_property
 
-from etcd_dr.domain.cluster import EtcdVersion, Member
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.health.findings.rule import ClusterRound, rules_on
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.members.member_records import DATABASE, FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import Platform
@@ -203,7 +204,3 @@ class UpgradeSurvey:
         for member in self.members:
             if member.member_id not in self.removed_ids:
                 yield from ((member.label, source, reason) for source, reason in member.places.items() if reason)
-
-
-upgrade_rule = rules_on(UpgradeSurvey)
-"""The decorator that defines a rule for a planned upgrade."""

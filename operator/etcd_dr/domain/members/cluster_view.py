@@ -11,57 +11,26 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from ipaddress import ip_address
-from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import Alarm, EtcdVersion, Member, MemberList, MemberStatus, id_text
+from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus, id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import Answer, CertificateRole, EndpointObservation, Observation
+from etcd_dr.domain.members.urls import Place, is_loopback, place_of, same_place
 from etcd_dr.domain.stored_membership import DisputedVote, Misrecorded, MisrecordedMember, VoteWitness
 from etcd_dr.errors import ConfigError, Failure, MemberNotAsked, TlsRefused
 
-_CLIENT_PORT = 2379
 OUR_FAULTS = (ConfigError.code, MemberNotAsked.code)
 
-Place = tuple[str, int | None]
 _Votes = Mapping[int, tuple[bool, VoteWitness]]
 """Maps a member ID to (is voter, source of the evidence), if there is evidence other than the member list."""
 # The reason that /health reports, without authentication, if there is no leader (server/etcdserver/api/etcdhttp).
 NO_LEADER = "RAFT NO LEADER"
 # Status reports alarms in protobuf text format, whose whitespace varies (maintenance.go, Status).
 _ALARM_TEXT = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
-
-
-def same_place(left: str, right: str) -> bool:
-    """Return whether two URLs have the same host and port, ignoring the scheme."""
-    return place_of(left) == place_of(right)
-
-
-def place_of(url: str) -> Place:
-    """Return the normalized host and port of a URL. The port is None if it is missing or invalid.
-
-    A Talos URL (`talos://HOST:50000`) represents the node's etcd member, so it maps to the etcd client port.
-    """
-    parts = urlsplit(url)
-    host = (parts.hostname or "").removesuffix(".")
-    if ":" in host:  # Normalize IPv6 addresses, which have several spellings.
-        with contextlib.suppress(ValueError):
-            host = str(ip_address(host))
-    if parts.scheme == "talos":
-        return host, _CLIENT_PORT
-    try:
-        return host, parts.port
-    except ValueError:
-        return host, None
-
-
-def is_loopback(url: str) -> bool:
-    host = place_of(url)[0]
-    return host in ("localhost", "::1") or host.startswith("127.")
 
 
 def tried_for(

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 
 # Each table maps a distribution's minor version to (first patch release, etcd version) pairs, in ascending order.
 KUBEADM_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {

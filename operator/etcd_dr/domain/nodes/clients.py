@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from etcd_dr.domain.members.cluster_view import is_loopback, place_of
+from etcd_dr.domain.members.urls import is_loopback, place_of
 from etcd_dr.domain.nodes.statefulset import Command, StatefulSet, volume_sources
 
 _CLIENT_PORT = 2379

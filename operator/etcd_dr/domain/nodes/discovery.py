@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Literal, Protocol
 
 from etcd_dr.domain.cluster import quorum_size
-from etcd_dr.domain.members.cluster_view import is_loopback, place_of
+from etcd_dr.domain.members.urls import is_loopback, place_of
 from etcd_dr.domain.nodes.distributions import Server
 from etcd_dr.domain.nodes.etcd import Launch
 from etcd_dr.errors import NodeError

@@ -14,18 +14,15 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, ClassVar, Literal
+from typing import ClassVar, Literal
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.bundled_etcd import that_bring
 from etcd_dr.domain.nodes.distributions import K3S, RKE2, Server
 from etcd_dr.domain.text import host_and_port
 from etcd_dr.hints import ShellCommand, hint
-
-if TYPE_CHECKING:
-    # `snapshot list` imports this module and must not load the database models.
-    from etcd_dr.domain.members.observation import CertificateRole
 
 DrivenPlatform = Literal["static-pod", "systemd", "local", "pods"]
 """The valid values of `control_plane.platform`."""

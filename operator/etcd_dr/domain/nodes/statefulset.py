@@ -379,3 +379,7 @@ class StatefulSetReport:
         """
         advice = advice.replace("-n NAMESPACE exec POD", f"-n NAMESPACE exec {serving}")
         return re.sub(r"\bPOD\b", pod, advice.replace("-n NAMESPACE", f"-n {self.namespace}"))
+
+
+KEEPER_OF = "etcd-dr.io/keeper-of"
+"""The label that identifies a utility pod's StatefulSet."""

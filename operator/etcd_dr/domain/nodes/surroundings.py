@@ -20,9 +20,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from ipaddress import ip_network
 
-from pydantic import Field
-
-from etcd_dr.domain.cluster_content import ClusterContent, KnownUsers, LoginResult
+from etcd_dr.domain.auth_users import KnownUsers, LoginResult
 from etcd_dr.domain.left_behind import (
     ClosedWebhook,
     KeptNode,
@@ -32,6 +30,7 @@ from etcd_dr.domain.left_behind import (
     switch_off,
     webhook_words,
 )
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.keys import ENCRYPTS, NodeFiles
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.text import for_count, moment, plain
@@ -46,29 +45,6 @@ _CONSEQUENCES = {
 _OF_ANY_AUTHORITY = (
     "TLS authentication with the API server fails for kubelets, kubeconfigs and pods that use the old CA"
 )
-
-
-class Expectations(StoredRecord):
-    """The environment that the database and its companion files depend on. A field is None if it was not checked."""
-
-    nodes: tuple[NodeFiles, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
-    """For each node, the public parts of its keys and CA certificates, and its API server's flags."""
-    users: KnownUsers | None = None
-    """The users in etcd's own authentication. Also None if authentication is disabled."""
-    left: KubernetesLeft | None = None
-    """Resources outside the database that might not exist at the time of a restore.
-
-    Also None if etcd has no Kubernetes data.
-    """
-    events: int | None = None
-    """The number of keys that are Kubernetes events, which expire within hours."""
-    content: ClusterContent | None = Field(default=None, exclude_if=lambda value: value is None)
-    """Fingerprints that identify the cluster regardless of its etcd cluster ID. Each digest is the SHA-256 of
-    `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
-
-    def with_news(self, found: Expectations) -> Expectations:
-        """Return a copy updated with the fields of `newer` that are not None."""
-        return self.replace(**{name: value for name, value in vars(found).items() if value is not None})
 
 
 class Difference(StoredRecord):

@@ -24,14 +24,8 @@ from etcd_dr.domain.object_keys import (
     ClusterKeys,
     KeyPlace,
 )
-from etcd_dr.domain.objects.stored import (
-    DELETION,
-    METADATA,
-    SPEC,
-    Step,
-    may_be_going,
-    read_object,
-)
+from etcd_dr.domain.objects.body import Step
+from etcd_dr.domain.objects.stored import DELETION, METADATA, SPEC, may_be_going, read_object
 
 _RENEWED = Step(4, "renewTime")
 NOISE = frozenset({"events", "leases", "endpointslices", "tokenreviews"})

@@ -8,10 +8,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from etcd_dr.domain.objects.body import Step
 from etcd_dr.domain.objects.holds import led_to
 from etcd_dr.domain.objects.readable import FieldChange
 from etcd_dr.domain.objects.rules import Word, claim_names, is_adopted, stage_of
-from etcd_dr.domain.objects.stored import SPEC, Identity, Step, StoredObject
+from etcd_dr.domain.objects.stored import SPEC, Identity, StoredObject
 from etcd_dr.errors import Busy, ProofFailed
 
 _PRIORITY_CLASS = Step(24, "priorityClassName")

@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any
 
+from etcd_dr.domain.objects.body import Body, Step
 from etcd_dr.domain.objects.rules import JOB_LABELS, SECRET_TYPE, TOKEN_TYPE, is_adopted
 from etcd_dr.domain.objects.stored import (
     ANNOTATIONS,
@@ -26,8 +27,6 @@ from etcd_dr.domain.objects.stored import (
     RESOURCE_VERSION,
     SPEC,
     UID,
-    Body,
-    Step,
     StoredObject,
 )
 from etcd_dr.domain.timestamps import exact_time_document

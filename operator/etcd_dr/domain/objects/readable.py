@@ -17,10 +17,11 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
+from etcd_dr.domain.objects.body import Body, Step
 from etcd_dr.domain.objects.preparing import for_create, with_new_addresses
 from etcd_dr.domain.objects.resources import definition_v1
 from etcd_dr.domain.objects.rules import JOB_LABELS, SECRET_TYPE
-from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, Body, Step, StoredObject
+from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, StoredObject
 from etcd_dr.domain.protobuf import Malformed, fields, signed
 from etcd_dr.domain.text import for_count
 from etcd_dr.domain.timestamps import exact_time_document

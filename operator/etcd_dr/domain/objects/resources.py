@@ -22,7 +22,8 @@ from typing import Any
 from urllib.parse import quote
 
 from etcd_dr.domain.object_keys import is_own_group
-from etcd_dr.domain.objects.stored import SPEC, Body, Step, StoredObject
+from etcd_dr.domain.objects.body import Body, Step
+from etcd_dr.domain.objects.stored import SPEC, StoredObject
 from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, rewritten
 
 _MOVED = {

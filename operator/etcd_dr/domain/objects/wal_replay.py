@@ -28,7 +28,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from etcd_dr.domain.write_ahead_log import (
+from etcd_dr.domain.wal_requests import (
     AlarmRequest,
     Compare,
     CompareResult,

@@ -19,6 +19,7 @@ from functools import partial
 from statistics import median
 
 from etcd_dr.domain.changes.recording import KnownChanges
+from etcd_dr.domain.clock_skew import COMPARE_CLOCKS, ahead_words, time_since
 from etcd_dr.domain.readiness.rpo_history import Past, RpoHistory, point_of, rpo_history
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalogue import Catalogue
@@ -26,7 +27,7 @@ from etcd_dr.domain.snapshots.judgement import SEE_THE_OTHER_TOOL
 from etcd_dr.domain.snapshots.proof import RECOVERY_PHASES, DrillRecord
 from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, exceeding_duration, for_count, long_duration, time_since
+from etcd_dr.domain.text import exceeding_duration, for_count, long_duration
 from etcd_dr.hints import ShellCommand, hint
 
 AT_RISK_SHARE = 0.8

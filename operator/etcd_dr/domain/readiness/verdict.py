@@ -15,7 +15,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from etcd_dr.domain.changes.recording import KnownChanges, RecordingTerms, judge_changes
+from etcd_dr.domain.changes.findings import judge_changes
+from etcd_dr.domain.changes.recording import KnownChanges, RecordingTerms
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import Server
@@ -32,22 +33,22 @@ from etcd_dr.domain.readiness.objectives import (
 )
 from etcd_dr.domain.retention.policy import RetentionPolicy, expected_stay
 from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.companions import closed_in
 from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
 from etcd_dr.domain.snapshots.judgement import (
     Judgement,
-    changes_in,
     judge_age,
     judge_clock,
     judge_drills,
     judge_newest,
     judge_nothing_proven,
-    judge_signatures,
 )
+from etcd_dr.domain.snapshots.key_files import closed_in
 from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, missing_for_the_next, needed_keys
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, recipients_of
 from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.regressions import changes_in
 from etcd_dr.domain.snapshots.restore_rates import Rates
+from etcd_dr.domain.snapshots.signature_findings import judge_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.tripwire import TripwireTerms, fall_between_snapshots, open_trip, undo_step
 from etcd_dr.domain.text import count, hours

@@ -7,7 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from etcd_dr.domain.cluster import EtcdVersion, id_text, parse_id_text, quorum_size
+from etcd_dr.domain.clock_skew import COMPARE_CLOCKS, ahead_words, is_ahead
+from etcd_dr.domain.cluster import id_text, parse_id_text, quorum_size
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.membership import advise
 from etcd_dr.domain.members.cluster_view import ClusterView, alarm_kinds, refuses_us, waits_for_majority
@@ -22,7 +24,7 @@ from etcd_dr.domain.recovery.assessment import (
     NodeLook,
     judge_voters,
 )
-from etcd_dr.domain.recovery.histories import judge_divergence
+from etcd_dr.domain.recovery.divergence import judge_divergence
 from etcd_dr.domain.recovery.member_table import MemberTable, list_members
 from etcd_dr.domain.recovery.member_verdicts import ClusterEvidence, judge_member
 from etcd_dr.domain.recovery.setbacks import (
@@ -32,11 +34,11 @@ from etcd_dr.domain.recovery.setbacks import (
     recorded_revision,
     why_look_again,
 )
-from etcd_dr.domain.recovery.source_choice import common_version
+from etcd_dr.domain.recovery.versions import common_version
 from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
 from etcd_dr.domain.snapshots.raised_revisions import highest_logged, written_by, written_in
 from etcd_dr.domain.stored_membership import VoteWitness
-from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, count, is_ahead
+from etcd_dr.domain.text import count
 from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import AccessDenied, ConfigError, MemberNotAsked, TlsRefused, UsageError
 from etcd_dr.hints import ShellCommand, hint

@@ -15,7 +15,8 @@ from typing import TypedDict
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.recovery.losses import GivenUp, KeptRecord, Loss
+from etcd_dr.domain.recovery.discarded_writes import GivenUp
+from etcd_dr.domain.recovery.losses import KeptRecord, Loss
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.hints import ShellCommand, hint
 

@@ -8,10 +8,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import EtcdVersion, Member, id_text, parse_id_text
+from etcd_dr.domain.cluster import Member, id_text, parse_id_text
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.members.cluster_view import ClusterView, same_place
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import NOT_ASKED, EndpointObservation
+from etcd_dr.domain.members.urls import same_place
 from etcd_dr.domain.recovery.assessment import (
     Gathered,
     MemberAssessment,

@@ -28,16 +28,16 @@ from etcd_dr.domain.health.log_causes import (
     find_damage,
     find_hints,
     find_removal,
-    lines_since,
     read_log,
 )
+from etcd_dr.domain.health.log_times import lines_since
 from etcd_dr.domain.members.cluster_view import ClusterView, listed_alarms, refuses_us, waits_for_majority
 from etcd_dr.domain.members.observation import EndpointObservation, by_clock
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, MemberVerdict, Statement
-from etcd_dr.domain.recovery.histories import Divergence
+from etcd_dr.domain.recovery.divergence import Divergence
 from etcd_dr.domain.recovery.new_cluster import member_id
 from etcd_dr.domain.recovery.setbacks import own_snapshots
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN

@@ -34,15 +34,14 @@ from etcd_dr.domain.recovery.histories import rivals
 from etcd_dr.domain.recovery.plan import (
     KUBELET_LOGIN,
     RENEW_KUBELET,
-    WHY_NO_PAUSE,
     ExpectedCluster,
     ExpectedMember,
     NewMember,
     SourceChoice,
-    StepList,
     api_nodes,
 )
 from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.recovery.step_list import WHY_NO_PAUSE, StepList
 from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.text import moment
 from etcd_dr.hints import ShellCommand, hint

@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.disk_space import built_bytes
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.recovery import talos
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, NO_TERMS, Candidate, NodeEffect, PlanOptions, Terms, Way
+from etcd_dr.domain.recovery.discarded_writes import GivenUp
 from etcd_dr.domain.recovery.estimates import short_of_room
 from etcd_dr.domain.recovery.histories import history_text, loss_of_going_back, rivals, with_rivals
 from etcd_dr.domain.recovery.later_writes import (
@@ -28,7 +29,6 @@ from etcd_dr.domain.recovery.later_writes import (
     writes_missing_on,
 )
 from etcd_dr.domain.recovery.losses import (
-    GivenUp,
     Loss,
     loss_behind_log,
     loss_of_going_to,
@@ -42,14 +42,12 @@ from etcd_dr.domain.recovery.source_choice import (
     LogReading,
     SnapshotChoice,
     SurvivorChoice,
-    VersionFit,
     choose_snapshot,
     choose_survivor,
-    fit_versions,
     flags_naming,
-    tool_terms,
     unread_reasons,
 )
+from etcd_dr.domain.recovery.versions import VersionFit, fit_versions, tool_terms
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.raised_revisions import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.restore_rates import Rates

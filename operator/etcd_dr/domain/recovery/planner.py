@@ -28,11 +28,12 @@ from etcd_dr.domain.recovery.losses import with_missing_data
 from etcd_dr.domain.recovery.method_order import sort_methods
 from etcd_dr.domain.recovery.new_cluster import NewCluster, expected_cluster, plan_new_cluster
 from etcd_dr.domain.recovery.new_cluster_options import NewClusterOptions, Situation, new_cluster_options
-from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, StepList, facts_of
+from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, facts_of
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
 from etcd_dr.domain.recovery.replacement import has_strayed, plan_replacement, replaced_members, replacements
 from etcd_dr.domain.recovery.source_choice import snapshot_source, survivor_source
 from etcd_dr.domain.recovery.start_and_repair import nothing, plan_start_or_repair, repairs, start
+from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.recovery.steps import FenceWriters, PutCompanions, ReplaceFiles, SetDataAside, StartEtcd, Step
 from etcd_dr.domain.recovery.volumes import Reservation, without_pods
 from etcd_dr.domain.snapshots.raised_revisions import bump_for

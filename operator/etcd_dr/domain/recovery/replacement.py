@@ -17,7 +17,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from etcd_dr.domain.cluster import EtcdVersion, id_text, quorum_size
+from etcd_dr.domain.cluster import id_text, quorum_size
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
 from etcd_dr.domain.nodes.platforms import platform_named
@@ -27,8 +28,9 @@ from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, LostFiles, No
 from etcd_dr.domain.recovery.estimates import megabytes, short_of_room
 from etcd_dr.domain.recovery.histories import loss_of_replacing, rivals
 from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.plan import KUBELET_LOGIN, RENEW_KUBELET, StepList, api_nodes
+from etcd_dr.domain.recovery.plan import KUBELET_LOGIN, RENEW_KUBELET, api_nodes
 from etcd_dr.domain.recovery.start_and_repair import await_members, joined_members
+from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.domain.text import count, for_count
 from etcd_dr.hints import ShellCommand, hint

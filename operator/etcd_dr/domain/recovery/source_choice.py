@@ -26,24 +26,22 @@ Surviving members:
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Span
 from etcd_dr.domain.changes.choosing import MomentSelection, select_moment
-from etcd_dr.domain.cluster import EtcdVersion, choose_version, get_programs, id_text, parse_id_text, restore_tool
+from etcd_dr.domain.cluster import id_text, parse_id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.faults import has_only_its_log
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_TERMS, LogMoment, PlanOptions, Terms
-from etcd_dr.domain.recovery.losses import GivenUp
-from etcd_dr.domain.recovery.new_cluster import NewMembers
+from etcd_dr.domain.recovery.discarded_writes import GivenUp
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.signatures import Standing
 from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
@@ -149,104 +147,6 @@ def restored_at(log: ChangeLog, restore_point: Moment) -> datetime | None:
             return span.since
         if highest is None or span.last > highest.last:
             highest = span
-    return None
-
-
-@dataclass(frozen=True, slots=True)
-class VersionFit:
-    """The result of checking the nodes' etcd version against the source data.
-
-    `server` is the lowest version on the nodes of the new cluster, or None if it is unknown.
-    """
-
-    server: EtcdVersion | None
-    note: str = ""
-    terms: Terms = NO_TERMS
-
-    @property
-    def minor(self) -> str | None:
-        return minor_text(self.server)
-
-
-def minor_text(version: EtcdVersion | None) -> str | None:
-    """Return the major and minor version, such as `3.5` for 3.5.30."""
-    return None if version is None else f"{version.major}.{version.minor}"
-
-
-def common_version(texts: list[str | None]) -> str | None:
-    """Return the most common version, preferring the lower one in a tie, or None if no version is known."""
-    counts = Counter(v for v in (EtcdVersion.parse(text) for text in texts if text) if v is not None)
-    best = min(counts, key=lambda version: (-counts[version], version), default=None)
-    return None if best is None else str(best)
-
-
-def fit_versions(
-    assessment: Assessment, planned: NewMembers, snapshot: Snapshot | None, *, allow_other_minor: bool
-) -> VersionFit:
-    """Check that the nodes' etcd version can use the snapshot. `snapshot` is None for a rebuild from a member.
-
-    The restore tool, the server and the snapshot should have the same minor version (etcd-io/etcd#13070). A snapshot
-    from the previous minor version is accepted, because that is equivalent to an upgrade. A newer snapshot requires
-    `--other-minor`. etcd 3.6 and later reject newer data with "invalid downgrade" (server/etcdserver/version), and
-    older versions may not understand its records.
-    """
-    server, note = _servers(assessment, planned)
-    if server is None or snapshot is None:
-        return VersionFit(server, note)
-    snapshot_version = server_version(snapshot.manifest)
-    if snapshot_version is None:
-        return VersionFit(server, note or "the snapshot's etcd version is unknown")
-    minor_distance = (server.major - snapshot_version.major) * 100 + server.minor - snapshot_version.minor
-    if minor_distance == 0:
-        return VersionFit(server, note)
-    difference = f"the snapshot is from etcd {minor_text(snapshot_version)}, but the nodes run etcd {server}"
-    if 0 <= minor_distance <= 1 or allow_other_minor:
-        return VersionFit(server, difference)
-    return VersionFit(server, note, Terms.flag("--other-minor", difference))
-
-
-def tool_terms(tools: Sequence[EtcdVersion] | None, compatibility: VersionFit, *, must_bump: bool) -> Terms:
-    """Return the obstacle or required flag if no suitable restore tool is installed.
-
-    `tools` lists the installed versions. If it is None, the check is skipped.
-    """
-    if tools is None or choose_version(tools, compatibility.server, must_bump=must_bump) is not None:
-        return NO_TERMS
-    installed = ", ".join(map(str, sorted(tools))) or "none"
-    ability = " with revision bump support (3.4.27, 3.5.10 or later)" if must_bump else ""
-    for_version = f" for etcd {compatibility.minor}" if compatibility.minor else ""
-    tool = f"{restore_tool(compatibility.server)}{for_version}{ability}"
-    reason = f"cannot find {tool} on this machine (installed versions: {installed})"
-    if must_bump and choose_version(tools, compatibility.server, must_bump=False) is not None:
-        return Terms.flag("--no-bump", f"{reason}. Without a revision bump, you must restart every etcd client")
-    return Terms(reason, hands=(get_programs(compatibility.server),))
-
-
-def _servers(assessment: Assessment, planned: NewMembers) -> tuple[EtcdVersion | None, str]:
-    """Return the lowest etcd version on the planned nodes, and a note if their minor versions differ."""
-    texts = [m.version for m in assessment.members if m.node in planned.nodes and m.version]
-    versions = sorted({v for v in map(EtcdVersion.parse, texts) if v is not None})
-    if not versions:
-        return EtcdVersion.parse(assessment.etcd_version or ""), ""
-    minors = sorted({(v.major, v.minor) for v in versions})
-    note = (
-        f"the nodes run different minor versions of etcd ({', '.join(map(str, versions))})" if len(minors) > 1 else ""
-    )
-    return versions[0], note
-
-
-def server_version(manifest: Manifest) -> EtcdVersion | None:
-    """Return the etcd version of the snapshot's cluster, or None if the manifest does not record it.
-
-    Version 3.0 is ignored. A new cluster reports it until the members have exchanged their versions
-    (server/etcdserver/server.go, monitorVersions), so it can appear in a snapshot taken right after a recovery.
-    """
-    source = manifest.source
-    database = manifest.database
-    for text in (source.etcd_version, database.storage_version, database.cluster_version):
-        version = EtcdVersion.parse(text or "")
-        if version is not None and (version.major, version.minor) != (3, 0):
-            return version
     return None
 
 

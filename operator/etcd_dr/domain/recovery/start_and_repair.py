@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from etcd_dr.domain.cluster import id_text, quorum_size
 from etcd_dr.domain.health.faults import FAULTS, has_only_its_log
-from etcd_dr.domain.health.log_causes import Cause, fill_hint
+from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
@@ -28,11 +28,12 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, Terms, Way
 from etcd_dr.domain.recovery.histories import history_text
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.recovery.plan import WHY_NO_PAUSE, StepList, api_nodes
+from etcd_dr.domain.recovery.plan import api_nodes
 from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.recovery.step_list import WHY_NO_PAUSE, StepList
 from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.domain.text import count, for_count
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 WHY_FALSE_ALARM = (
     "the alarm is a false positive, because the member has the same hash as the majority of the members "

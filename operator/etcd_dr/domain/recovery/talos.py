@@ -36,7 +36,7 @@ from etcd_dr.domain.recovery.new_cluster import (
     end_alarms,
     fetch_source,
 )
-from etcd_dr.domain.recovery.plan import NewMember, StepList
+from etcd_dr.domain.recovery.plan import NewMember
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.replacement import (
     WHY_SNAPSHOT_AFTER,
@@ -54,6 +54,7 @@ from etcd_dr.domain.recovery.start_and_repair import (
     make_room_after_start,
     nothing,
 )
+from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import Rates
 from etcd_dr.errors import NothingPossible
 from etcd_dr.hints import ShellCommand, hint

@@ -27,9 +27,9 @@ from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, T
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.new_cluster import member_id
 from etcd_dr.domain.recovery.new_cluster_options import Situation
-from etcd_dr.domain.recovery.plan import StepList
 from etcd_dr.domain.recovery.setbacks import own_snapshots
 from etcd_dr.domain.recovery.start_and_repair import WHY_SAVED_FIRST, startable
+from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
 from etcd_dr.domain.snapshots.raised_revisions import revision_of, written_by
 from etcd_dr.domain.text import count, for_count, moment

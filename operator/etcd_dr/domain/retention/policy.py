@@ -40,12 +40,13 @@ from itertools import groupby
 
 from etcd_dr.domain.changes.change_log import is_usable_base
 from etcd_dr.domain.changes.retention import KeptLog, bases_to_keep
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry, misdated
 from etcd_dr.domain.snapshots.new_beginning import find_new_beginnings
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import duration, is_ahead
+from etcd_dr.domain.text import duration
 
 LONGEST_CLAIM = timedelta(days=400)
 """The maximum age up to which an unsigned snapshot is protected by its own metadata, such as a drill result.

@@ -24,6 +24,7 @@ from typing import Literal
 
 from pydantic import AwareDatetime
 
+from etcd_dr.domain.clock_skew import IN_STEP, is_ahead
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import StoredRecord
@@ -44,7 +45,6 @@ from etcd_dr.domain.snapshots.proof import (
     ProofResult,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import IN_STEP, is_ahead
 
 TIME_LABEL = "import.taken_at"
 """The label that records the source of an imported snapshot's timestamp."""

@@ -17,7 +17,7 @@ from pydantic import AfterValidator, AwareDatetime, Field, NonNegativeInt
 from etcd_dr.domain.cluster import id_text, parse_id_text
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord, share_if_equal
 from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage

@@ -22,7 +22,8 @@ import re
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from etcd_dr.domain.cluster import EtcdVersion, Member, MemberStatus, id_text
+from etcd_dr.domain.cluster import Member, MemberStatus, id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, NoUsableMember, TlsRefused

@@ -28,7 +28,7 @@ from pydantic import AwareDatetime, ConfigDict, Field
 
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import parse_time_text, time_text
-from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.snapshots.manifest import Manifest
 

@@ -26,8 +26,8 @@ from datetime import datetime
 from math import ceil
 from typing import NamedTuple
 
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import is_ahead
 
 LEAST_BUMP = 1_000_000
 MARGIN = 10

@@ -15,24 +15,19 @@ repeated hour, so cronsim's results are compared again in UTC.
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from itertools import islice, pairwise
-from typing import Literal
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim
-from pydantic import AwareDatetime, NonNegativeFloat
 
-from etcd_dr.domain.records import StoredRecord, invalid_record
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import is_ahead
 
 _GAP_SAMPLE_SLOTS = 200
 _RETRY_FIRST = timedelta(minutes=1)
@@ -40,10 +35,6 @@ _RETRY_LONGEST = timedelta(minutes=15)
 _NEVER = datetime.min.replace(tzinfo=UTC)
 _REVERIFICATION_PERIOD = timedelta(hours=20)
 """The period is shorter than a day, so that a daily run that starts slightly early still has snapshots to verify."""
-
-MAX_CLAIM_BYTES = 64 << 10
-MAX_DECISION_BYTES = 2 << 20  # A decision contains a complete manifest.
-_CLAIM_NAME = re.compile(r"(\d{6})\.json", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,60 +143,3 @@ def _was_reverified(snapshot: Snapshot, *, since: datetime) -> bool:
     """Return whether the snapshot was verified after `since`, excluding the initial verification during its upload."""
     verification = snapshot.newest_results.get(ProofLevel.STORED)
     return verification is not None and verification.at > since and verification.at > snapshot.finished_at
-
-
-class SlotClaim(StoredRecord):
-    """A replica writes a claim to indicate that it is taking a scheduled snapshot. The `fencing` field contains the
-    term number of the replica's lease, or None if no lease was used. The `token` field uniquely identifies the
-    claim."""
-
-    version: Literal[1] = 1
-    cluster: str
-    slot: AwareDatetime
-    """The scheduled time, without jitter."""
-    holder: str
-    fencing: int | None = None
-    life_seconds: NonNegativeFloat
-    """After another replica has observed the claim for this long, it takes over the slot."""
-    claimed_at: AwareDatetime
-    token: str
-
-    def gives_way_to(self, *, holder: str, fencing: int | None, watched_seconds: float) -> bool:
-        """Return whether `holder` may take over the slot after observing this claim for `observed_seconds`.
-
-        A replica with a later lease term does not have to wait, because the claim's author has lost the lease.
-        """
-        if self.holder == holder or watched_seconds >= self.life_seconds:
-            return True
-        return fencing is not None and self.fencing is not None and fencing > self.fencing
-
-
-class SlotDecision(StoredRecord):
-    """Records which snapshot was chosen for a slot (a scheduled snapshot time). The record contains all the information
-    needed to commit that snapshot."""
-
-    version: Literal[1] = 1
-    cluster: str
-    slot: AwareDatetime
-    holder: str
-    fencing: int | None = None
-    decided_at: AwareDatetime
-    manifest: Manifest
-    """The manifest that has been committed or is about to be committed."""
-
-
-def claim_name(number: int) -> str:
-    """Return the object name of a claim, relative to its slot. Numbers start at 1."""
-    return f"{number:06d}.json"
-
-
-def claim_number(name: str) -> int | None:
-    """Return the number in a claim's object name, or None if the object is not a claim."""
-    match = _CLAIM_NAME.fullmatch(name)
-    return int(match[1]) if match else None
-
-
-def check_decision(decision: SlotDecision, *, subject: str, cluster: str, slot: datetime) -> None:
-    """Raise ManifestInvalid if the decision belongs to a different cluster or slot."""
-    if (decision.cluster, decision.manifest.cluster, decision.slot) != (cluster, cluster, slot):
-        raise invalid_record(subject, ValueError("the record's cluster or scheduled time does not match its path"))

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from etcd_dr.domain.cluster_content import ClusterContent
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import NOT_ASKED, Vouching
 from etcd_dr.domain.snapshots.manifest import Manifest

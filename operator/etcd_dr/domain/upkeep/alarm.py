@@ -6,7 +6,7 @@ from collections.abc import Container
 from dataclasses import dataclass
 
 from etcd_dr.domain.cluster import NEARLY_FULL
-from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.cluster_view import raised_alarms
 from etcd_dr.hints import ShellCommand, hint

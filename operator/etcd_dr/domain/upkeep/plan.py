@@ -19,15 +19,18 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from etcd_dr.domain.cluster import FEWEST_WITH_TOLERANCE, EtcdVersion, MemberStatus, id_text
+from etcd_dr.domain.clock_skew import ago, time_since
+from etcd_dr.domain.cluster import FEWEST_WITH_TOLERANCE, MemberStatus, id_text
 from etcd_dr.domain.defragmentation import Defragmentation, UpkeepRecord
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.findings.disk import needs_defragmentation
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.findings.rule import ClusterRound, listing
+from etcd_dr.domain.health.findings.rule import listing
 from etcd_dr.domain.members.cluster_view import ListedMember, raised_alarms
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.nodes.releases import minor_of
-from etcd_dr.domain.text import ago, count, size, time_since
+from etcd_dr.domain.text import count, size
 from etcd_dr.domain.upkeep.alarm import SpaceAlarm, find_space_alarm
 from etcd_dr.hints import ShellCommand, hint
 

@@ -25,9 +25,9 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.backup_names import DAY_AND_ZONE, HalfDate, NameFacts
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import TimeUnknown, UsageError
 from etcd_dr.hints import ShellCommand, hint
 

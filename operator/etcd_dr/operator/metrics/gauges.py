@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Any, Generic, TypeVar
 
 from etcd_dr.domain.changes.recording import KnownChanges
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.health.report import HealthReport, MemberHealth
 from etcd_dr.domain.members.observation import Certificate
@@ -21,11 +22,10 @@ from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatu
 from etcd_dr.domain.readiness.verdict import Readiness
 from etcd_dr.domain.recovery.status import WatchedRecovery
 from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.judgement import count_unsigned
 from etcd_dr.domain.snapshots.pin import KeyFall
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.signature_findings import count_unsigned
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import is_ahead
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport
 from etcd_dr.operator.metrics import sections
 from etcd_dr.operator.status import ClusterState

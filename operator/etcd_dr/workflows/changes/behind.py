@@ -24,7 +24,7 @@ from etcd_dr.domain.snapshots.raised_revisions import revision_of
 from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import Decoder
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import UNUSABLE, list_changes, open_payload, read_stored_segment
 

@@ -53,12 +53,12 @@ from etcd_dr.errors import (
     UnsupportedFormat,
 )
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import FileSink, ScratchSpace, whole_file
-from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.behind import ChangesBehind
-from etcd_dr.workflows.snapshots.stream import read_plain
+from etcd_dr.workflows.transfer import read_plain
 
 if TYPE_CHECKING:
     from hashlib import _Hash as Hash

@@ -28,7 +28,7 @@ from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 if TYPE_CHECKING:  # Defer loading numpy until the first change arrives.
-    from etcd_dr.domain.changes.payload import Block
+    from etcd_dr.domain.changes.comparison import Block
 
 MOST_CHANGES = 20_000_000
 """The digest limit (480 MB on disk). It covers 10,000 changes per second for half an hour, or 1,000 for five hours."""
@@ -88,7 +88,7 @@ class ChangeDigests:
 
         A revision gap or a malformed payload discards all earlier digests.
         """
-        from etcd_dr.domain.changes.payload import Block  # noqa: PLC0415 - Loads numpy.
+        from etcd_dr.domain.changes.comparison import Block  # noqa: PLC0415 - Loads numpy.
 
         try:
             block = Block.of(payload, first_revision)
@@ -134,8 +134,8 @@ class ChangeDigests:
             late = tuple(self._late)
         if base_snapshot_id is None or up_to < after or (up_to == after < status.current_revision):
             return None
-        from etcd_dr.boltdb.examination import later_records  # noqa: PLC0415 - Loads numpy.
-        from etcd_dr.domain.changes.payload import compare  # noqa: PLC0415
+        from etcd_dr.boltdb.queries import later_records  # noqa: PLC0415 - Loads numpy.
+        from etcd_dr.domain.changes.comparison import compare  # noqa: PLC0415
 
         compared = compare(
             blocks,
@@ -185,7 +185,7 @@ class ChangeDigests:
 
         If the disk is full, the digests are discarded, which skips the comparison but does not interrupt recording.
         """
-        from etcd_dr.domain.changes.payload import joined  # noqa: PLC0415 - Loads numpy.
+        from etcd_dr.domain.changes.comparison import joined  # noqa: PLC0415 - Loads numpy.
 
         block = joined(self._in_memory)
         try:

@@ -25,10 +25,10 @@ from etcd_dr.domain.changes.change_log import (
     SegmentRecord,
 )
 from etcd_dr.domain.changes.retention import covered_segments
+from etcd_dr.domain.clock_skew import COMPARE_CLOCKS, IN_STEP, ahead_words, is_ahead
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SignedRecord
-from etcd_dr.domain.text import COMPARE_CLOCKS, IN_STEP, ahead_words, is_ahead
 from etcd_dr.errors import (
     ManifestInvalid,
     ObjectMissing,
@@ -40,7 +40,9 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import Decoder, JudgedObject, StoreEntry
+from etcd_dr.ports.codec import Decoder
+from etcd_dr.ports.object_store import StoreEntry
+from etcd_dr.ports.signatures import JudgedObject
 from etcd_dr.workflows.archive import Archive, ParallelReader, ReadRecord, read_beginning
 
 MOST_SEGMENTS = 300_000

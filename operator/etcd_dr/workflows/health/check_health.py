@@ -15,8 +15,8 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.findings.evaluation import report_on, wants_second_look
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import NOT_ASKED, Observation, PeerCertificate

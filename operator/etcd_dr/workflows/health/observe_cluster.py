@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import datetime
@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberList
-from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember, is_loopback, same_place
+from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember
 from etcd_dr.domain.members.observation import (
     NOT_ASKED,
     Answer,
@@ -33,10 +33,12 @@ from etcd_dr.domain.members.observation import (
     Observation,
     PeerCertificate,
 )
+from etcd_dr.domain.members.urls import is_loopback, same_place
 from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, MemberProbe
 from etcd_dr.workflows.health.observe_members import read_with_quorum
+from etcd_dr.workflows.lanes import Lane, Lanes
 
 _LEAST_SECONDS = 0.1
 _GRACE_SECONDS = 0.7  # An adapter may take an extra half second to diagnose a timeout.
@@ -48,61 +50,6 @@ _QUESTIONS = {
 }
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class Lane:
-    """A handle for a background task. `was_rejected` is true if `Lanes.start` declined to run the task."""
-
-    name: str
-    was_refused: bool = False
-    done: threading.Event = field(default_factory=threading.Event)
-
-    @property
-    def is_done(self) -> bool:
-        return self.done.is_set()
-
-
-class Lanes:
-    """Runs named background tasks (lanes) concurrently, and tolerates tasks that hang. This class is thread-safe.
-
-    Each task runs in a daemon thread, so a blocked lookup cannot delay process exit. A task should save each result
-    immediately, so that partial results are available if it hangs.
-
-    A task is rejected if another task with the same name is still running, so at most one thread leaks per name. It is
-    also rejected if `limit` tasks are already running.
-    """
-
-    def __init__(self, clock: Clock, *, limit: int = 128) -> None:
-        self._clock = clock
-        self._limit = limit
-        self._running: set[str] = set()
-        self._lock = threading.Lock()
-
-    def start(self, name: str, ask: Callable[[], None]) -> Lane:
-        """Start `task` in a new thread. The task must save its own results and handle its own errors."""
-        with self._lock:
-            if name in self._running or len(self._running) >= self._limit:
-                lane = Lane(name, was_refused=True)
-                lane.done.set()
-                return lane
-            lane = Lane(name)
-            threading.Thread(target=self._run, args=(lane, ask), name=f"lane {name}", daemon=True).start()
-            self._running.add(name)  # Add the name last, so that it stays free if the thread fails to start.
-        return lane
-
-    def wait(self, lanes: Iterable[Lane], *, until: float) -> None:
-        """Wait until all the tasks have finished or the monotonic clock reaches `until`."""
-        for lane in lanes:
-            lane.done.wait(max(0.0, until - self._clock.monotonic()))
-
-    def _run(self, lane: Lane, task: Callable[[], None]) -> None:
-        try:
-            task()
-        finally:
-            with self._lock:
-                self._running.discard(lane.name)
-            lane.done.set()
 
 
 def _silence(deadline: float) -> Failure:

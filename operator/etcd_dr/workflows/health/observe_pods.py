@@ -16,7 +16,7 @@ from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiUnreachable, EtcdDrError, Failure
 from etcd_dr.ports.context import Clock
-from etcd_dr.workflows.health.observe_cluster import Lanes
+from etcd_dr.workflows.lanes import Lanes
 
 _WAIT_SECONDS = 3.0
 _STALE_SECONDS = 120.0

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
-from etcd_dr.config import Target
+from etcd_dr.config.target import Target
 from etcd_dr.domain.left_behind import KubernetesLeft
 from etcd_dr.domain.nodes.keys import ACCEPTS, ENCRYPTS, SIGNS, KeyFile, NodeFiles, describe_files, read_flags
 from etcd_dr.domain.nodes.surroundings import (
@@ -29,15 +29,16 @@ from etcd_dr.domain.nodes.surroundings import (
     compare_node_files,
     lacking_keys,
 )
-from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, has_usual_name, is_key_file, parse_name
+from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, parse_name
+from etcd_dr.domain.snapshots.key_files import has_usual_name, is_key_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, Node, SeenNode
 from etcd_dr.ports.kubernetes import ListKeys
-from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.companions import read_companions
+from etcd_dr.workflows.companions import read_companions
 
 _LOOK_SECONDS = 10.0
 _USUAL_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"

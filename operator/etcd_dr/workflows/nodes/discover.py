@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.members.cluster_view import is_loopback, place_of
+from etcd_dr.domain.members.urls import is_loopback, place_of
 from etcd_dr.domain.nodes.discovery import (
     DiscoveredNode,
     ListedMember,

@@ -21,12 +21,13 @@ from threading import Event
 from typing import Any
 
 from etcd_dr.config.connections import NodeSection
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, wants_second_look, with_round
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.cluster_view import listed_alarms, place_of
+from etcd_dr.domain.members.cluster_view import listed_alarms
 from etcd_dr.domain.members.observation import NOT_ASKED, Answer, KubernetesStatus, Observation
+from etcd_dr.domain.members.urls import place_of
 from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
@@ -48,7 +49,7 @@ from etcd_dr.ports.context import Clock, Pause
 from etcd_dr.ports.control_plane import ExaminedNode, PortProbe, TalosFleet, TalosNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.workflows.health.check_health import until_second_look
-from etcd_dr.workflows.health.observe_cluster import Lane, Lanes
+from etcd_dr.workflows.lanes import Lane, Lanes
 
 Question = Callable[[TalosNode, float], Any]
 """A function that queries a Talos node, given a timeout in seconds. It raises the same errors as `TalosNode`."""

@@ -11,9 +11,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
+from etcd_dr.domain.objects.body import Step
 from etcd_dr.domain.objects.deletions import BY_THEMSELVES, DEFINITIONS
 from etcd_dr.domain.objects.plan import ObjectAction, Planned, without_request
-from etcd_dr.domain.objects.stored import Step, StoredObject
+from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.objects.wanted import Wanted, is_kind
 from etcd_dr.domain.text import count
 from etcd_dr.errors import ApiDenied, RevisionUnavailable, SnapshotNotFound, UsageError

@@ -16,21 +16,20 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.objects.deletions import ObjectDeletion
 from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.domain.text import moment, plain
-from etcd_dr.domain.timestamps import time_document
 from etcd_dr.errors import EtcdError, NoUsableMember, SnapshotDamaged, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector, HistoryConnector, KeyHistory
 from etcd_dr.ports.machine import ScratchSpace
-from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.objects.find import (
     ClusterChoice,
@@ -41,7 +40,7 @@ from etcd_dr.workflows.objects.find import (
     find_live,
     holds_others,
 )
-from etcd_dr.workflows.snapshots.stream import read_plain, receive_stream
+from etcd_dr.workflows.transfer import read_plain, receive_stream
 from etcd_dr.workflows.watched.unwrap import UnwrapDependencies, unwrap_file
 
 MOST_SNAPSHOTS = 10
@@ -91,15 +90,6 @@ class OpenDatabase:
         """A one-line description of the database for text output."""
         taken = f", taken {moment(self.taken_at)}" if self.taken_at else ""
         return plain(f"{self.name}{taken}, revision {self.versions.revision}")
-
-    @property
-    def document(self) -> dict[str, Any]:
-        """The fields that identify the database in JSON output."""
-        return _source_fields(self.name, self.taken_at, self.versions.revision)
-
-
-def _source_fields(name: str, taken_at: datetime | None, revision: int) -> dict[str, Any]:
-    return {"source": name, "taken_at": time_document(taken_at) if taken_at is not None else None, "revision": revision}
 
 
 @contextmanager
@@ -312,7 +302,9 @@ class Then:
     """
 
     headline: str
-    document: dict[str, Any]
+    source: str
+    taken_at: datetime | None
+    revision: int
     found: FoundObjects
     uid: str = ""
 
@@ -325,7 +317,14 @@ def find_then(sources: Places, selection: Wanted, choice: ClusterChoice, *, revi
     if revision is None:
         with sources.database() as database:
             objects = choice.database(database.versions)
-            return Then(database.headline, database.document, find_live(objects, selection), objects.uid)
+            return Then(
+                database.headline,
+                database.name,
+                database.taken_at,
+                database.versions.revision,
+                find_live(objects, selection),
+                objects.uid,
+            )
     searched: list[str] = []
     for window in sources.minutes(MOST_SNAPSHOTS):
         is_uncompacted = window.history.compact_revision <= revision
@@ -334,7 +333,9 @@ def find_then(sources: Places, selection: Wanted, choice: ClusterChoice, *, revi
             if (matches := _find_as_of(history, selection, revision)) is not None:
                 return Then(
                     plain(f"{window.place}, as of revision {revision}"),
-                    _source_fields(window.place, window.taken_at, revision),
+                    window.place,
+                    window.taken_at,
+                    revision,
                     matches,
                     history.uid,
                 )

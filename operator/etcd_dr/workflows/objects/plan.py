@@ -11,21 +11,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import cached_property
-from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
+from etcd_dr.domain.objects.body import Body, Step
 from etcd_dr.domain.objects.deletions import DEFINITIONS
+from etcd_dr.domain.objects.finished_tasks import finished_by
 from etcd_dr.domain.objects.holds import Hold, made_anew
 from etcd_dr.domain.objects.plan import ObjectAction, Planned
 from etcd_dr.domain.objects.preparing import (
-    CLUSTER_IP,
-    CLUSTER_IPS,
-    HEALTH_PORT,
-    NODE_PORTS,
     VOLUME_NAME,
-    as_stranger,
-    for_create,
-    refuses_address,
     refuses_family,
     waits_for_volume,
     with_empty_volume,
@@ -34,17 +27,8 @@ from etcd_dr.domain.objects.preparing import (
 )
 from etcd_dr.domain.objects.readable import changes_between, changes_told
 from etcd_dr.domain.objects.resources import Resource, Resources, as_served
-from etcd_dr.domain.objects.rules import (
-    SECRET_TYPE,
-    SELECTOR,
-    TOKEN_TYPE,
-    Word,
-    claim_names,
-    finished_by,
-    in_order,
-    made_again,
-)
-from etcd_dr.domain.objects.stored import SPEC, Body, Identity, Step, StoredObject
+from etcd_dr.domain.objects.rules import SECRET_TYPE, SELECTOR, TOKEN_TYPE, Word, claim_names, in_order, made_again
+from etcd_dr.domain.objects.stored import SPEC, Identity, StoredObject
 from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.errors import (
     ApiDenied,
@@ -57,114 +41,13 @@ from etcd_dr.errors import (
 from etcd_dr.ports.kubernetes import Document, ObjectServer
 from etcd_dr.workflows.objects.dry_run import changes_if_anew, is_scaled, over_live, seen
 from etcd_dr.workflows.objects.find import FoundObjects
+from etcd_dr.workflows.objects.service_addresses import Addresses
 
-_MOST_BITS = 20
-"""The host bits of the largest range that kube-apiserver accepts for --service-cluster-ip-range."""
 _SETTLED = ("Pod", "ReplicaSet")
 """Existing objects of these kinds are left unchanged, because their controller or node manages their state."""
 _REPLACEABLE = ("ClusterRoleBinding", "ConfigMap", "PriorityClass", "RoleBinding", "Secret", "Service", "StorageClass")
 _RECLAIM_POLICY = Step(5, "persistentVolumeReclaimPolicy")
 _MANY = 50
-
-
-class Addresses:
-    """Checks whether a stored Service's cluster IPs and node ports are still available.
-
-    Conflicts are detected in a cached list of all Services, so that the current owner can be reported. A dry run covers
-    Services that the user cannot list, but does not validate IP ranges on Kubernetes 1.20 and 1.37. Since 1.33, the
-    ranges are read from ServiceCIDR objects. On older versions, the single range is estimated from its first address.
-    """
-
-    def __init__(self, server: ObjectServer, resources: Resources) -> None:
-        self._server = server
-        self._resource = resources.of_kind("", "Service")
-        self._range_resource = resources.of_kind("networking.k8s.io", "ServiceCIDR")
-
-    @cached_property
-    def _services(self) -> dict[str, Document]:
-        """The specs of all live Services by NAMESPACE/NAME, or an empty dictionary if listing is forbidden."""
-        listed = self._listed(self._resource)
-        return {
-            f"{service['metadata'].get('namespace')}/{service['metadata']['name']}": service["spec"]
-            for service in listed
-        }
-
-    def _listed(self, resource: Resource | None) -> list[Document]:
-        with suppress(ApiDenied):
-            return list(self._server.list(resource)) if resource is not None else []
-        return []
-
-    @cached_property
-    def _owners(self) -> dict[str | int, str]:
-        owners: dict[str | int, str] = {}
-        for name, spec in self._services.items():
-            ports = [port.get("nodePort") for port in spec.get("ports") or ()]
-            addresses = spec.get("clusterIPs") or [spec.get("clusterIP")]
-            owners |= {address: name for address in (*addresses, *ports, spec.get("healthCheckNodePort")) if address}
-        return owners
-
-    @cached_property
-    def _ranges(self) -> tuple[IPv4Network | IPv6Network, ...]:
-        """The cluster IP ranges, or an empty tuple if they are unknown."""
-        listed = self._listed(self._range_resource)
-        return tuple(
-            ip_network(cidr) for service_cidr in listed for cidr in (service_cidr.get("spec") or {}).get("cidrs") or ()
-        )
-
-    def _foreign(self, address: str) -> str:
-        """Return a message if an address is known to be outside the ranges of its IP family, or an empty string."""
-        ranges = [network for network in self._ranges if network.version == ip_address(address).version]
-        if ranges and not any(ip_address(address) in network for network in ranges):
-            return f"address {address} is outside this cluster's Service ranges ({', '.join(map(str, ranges))})"
-        first = self._services.get("default/kubernetes", {}).get("clusterIP")
-        if self._range_resource is None and first and not _may_follow(address, first):
-            return f"address {address} is outside this cluster's Service range, which starts at {first}"
-        return ""
-
-    def lost(self, found: StoredObject) -> str:
-        """Return a message if one of a Service's addresses is in use or out of range, or an empty string."""
-        # The old Service can still exist while its namespace is terminating.
-        service_name = f"{found.namespace}/{found.name}"
-        addresses = dict.fromkeys((found.body.text(SPEC, CLUSTER_IP), *found.body.texts(SPEC, CLUSTER_IPS)))
-        descriptions: dict[str | int, str] = {
-            address: f"address {address}" for address in addresses if address not in ("", "None")
-        }
-        descriptions |= {port: f"node port {port}" for port in found.body.numbers(SPEC, *NODE_PORTS) if port}
-        descriptions |= {port: f"health check port {port}" for port in found.body.numbers(SPEC, HEALTH_PORT) if port}
-        for address, description in descriptions.items():
-            if self._owners.get(address, service_name) != service_name:
-                return f"{description} is now used by {self._owners[address]}"
-        reasons = (
-            reason for address in descriptions if isinstance(address, str) and (reason := self._foreign(address))
-        )
-        return next(reasons, "")
-
-    def refusal(self, found: StoredObject, *, is_there: bool) -> str:
-        """Create a Service in a dry run, and return the error message about its addresses or an empty string."""
-        if self._resource is None:
-            return ""
-        sent = for_create(found, living_owners=()) if is_there else as_stranger(found, token=found.uid)
-        body = sent.encoded(api_version=self._resource.api_version)
-        try:
-            self._server.create(self._resource, sent.namespace, body, dry_run=True)
-        except KubernetesError as error:
-            if isinstance(error, ApiUnreachable) and error.is_gone:
-                raise
-            return error.message.replace(sent.name, found.name) if refuses_address(error.message) else ""
-        return ""
-
-
-def _may_follow(address: str, first: str) -> bool:
-    """Return whether `address` could be in the range whose first usable address is `first`.
-
-    A range is aligned to its size, so its start gives an upper bound for the size.
-    """
-    candidate = ip_address(address)
-    first_address = ip_address(first)
-    range_start = int(first_address) - 1
-    return candidate.version != first_address.version or 0 <= int(candidate) - range_start < min(
-        range_start & -range_start, 1 << _MOST_BITS
-    )
 
 
 def claim_made_anew(stored: StoredObject, live: Document, server: ObjectServer) -> Hold | None:

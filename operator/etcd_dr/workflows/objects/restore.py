@@ -16,14 +16,12 @@ restore objects at the same time, and a second run continues an interrupted run.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from queue import Empty, SimpleQueue
-from threading import Thread
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any
 
 from etcd_dr.domain.left_behind import WEBHOOK_KINDS
 from etcd_dr.domain.objects.holds import SLOW_WAY_ON, Hold
@@ -35,15 +33,12 @@ from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import Document, ObjectServer
+from etcd_dr.workflows.objects.call_pool import Calls, Ended
 from etcd_dr.workflows.objects.draft import Draft
 from etcd_dr.workflows.objects.find import FoundObjects
 from etcd_dr.workflows.objects.plan import RestoreTerms, plan_restore
 from etcd_dr.workflows.objects.write import Attempts, Namespaces, ObjectWriter, Waits
 
-_SLOW_ONES = 4
-
-Key = TypeVar("Key", bound=Hashable)
-Result = TypeVar("Result")
 LOOK_AGAIN_SECONDS = 20.0
 _ROUND_SECONDS = 2.0
 _MOST_SECONDS = 90.0
@@ -51,77 +46,6 @@ _MOST_SECONDS = 90.0
 _SLOW_TRIES = 3
 _MANY = 10
 _MOST_TIMES = 3
-
-
-class Ended(NamedTuple, Generic[Key, Result]):
-    """The outcome of one call, which is either a result or an exception."""
-
-    key: Key
-    result: Result | None
-    error: Exception | None
-    was_slow: bool = False
-
-
-class Calls(Generic[Key, Result]):
-    """Runs a function concurrently for many keys, without letting slow calls block the others.
-
-    If no call finishes for `slow_seconds`, the running calls stop counting toward `concurrency`. The workers are daemon
-    threads, so an unresponsive server cannot delay exit after Ctrl-C. Only `wake` is thread-safe.
-    """
-
-    def __init__(self, call: Callable[[Key], Result], *, at_once: int, slow_seconds: float) -> None:
-        self._call = call
-        self._at_once = at_once
-        self._slow_seconds = slow_seconds
-        self._to_do: SimpleQueue[Key | None] = SimpleQueue()
-        self._done: SimpleQueue[Ended[Key, Result] | None] = SimpleQueue()
-        self._threads = 0
-        self.running: set[Key] = set()
-        self.brisk: set[Key] = set()
-        """The keys of the running calls that have not been marked as slow."""
-
-    @property
-    def is_full(self) -> bool:
-        return len(self.brisk) >= self._at_once or len(self.running) >= self._at_once * _SLOW_ONES
-
-    def begin(self, key: Key) -> None:
-        self.running.add(key)
-        self.brisk.add(key)
-        if len(self.running) > self._threads:
-            self._threads += 1
-            Thread(target=self._work, name=f"call-{self._threads}", daemon=True).start()
-        self._to_do.put(key)
-
-    def wait(self) -> Ended[Key, Result] | None:
-        """Return the next completed call, or None if the wait times out or `wake` is called."""
-        try:
-            completed = self._done.get(timeout=self._slow_seconds)
-        except Empty:
-            self.brisk.clear()
-            return None
-        if completed is None:
-            return None
-        was_slow = completed.key not in self.brisk
-        self.running.discard(completed.key)
-        self.brisk.discard(completed.key)
-        return completed._replace(was_slow=was_slow)
-
-    def wake(self) -> None:
-        """Interrupt `wait`. This may be called from any thread."""
-        self._done.put(None)
-
-    def close(self) -> None:
-        """Signal each worker thread to exit after its current call."""
-        for _ in range(self._threads):
-            self._to_do.put(None)
-
-    def _work(self) -> None:
-        while (key := self._to_do.get()) is not None:
-            try:
-                completed = Ended(key, self._call(key), None)
-            except Exception as error:  # noqa: BLE001 - Passed to the submitting thread.
-                completed = Ended(key, None, error)
-            self._done.put(completed)
 
 
 def _webhooks_for(resource: Resource, server: ObjectServer) -> tuple[str, ...]:

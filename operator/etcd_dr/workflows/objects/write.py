@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from threading import Lock
 from typing import Any
 
+from etcd_dr.domain.objects.body import Body, Step
 from etcd_dr.domain.objects.deletions import DEFINITIONS
 from etcd_dr.domain.objects.holds import SLOW_WAY_ON, Hold, way_past_webhook, what_holds
 from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored, needed
@@ -42,7 +43,7 @@ from etcd_dr.domain.objects.preparing import (
 from etcd_dr.domain.objects.readable import changes_told
 from etcd_dr.domain.objects.resources import Resource, Resources
 from etcd_dr.domain.objects.rules import Word, is_adopted
-from etcd_dr.domain.objects.stored import MANAGERS, METADATA, SPEC, Body, Identity, Owner, Step, StoredObject
+from etcd_dr.domain.objects.stored import MANAGERS, METADATA, SPEC, Identity, Owner, StoredObject
 from etcd_dr.domain.text import count, for_count
 from etcd_dr.errors import (
     ApiDenied,

@@ -20,7 +20,7 @@ from etcd_dr.documents.kit_metadata import KitMetadataDocument
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import known_changes
 from etcd_dr.domain.changes.retention import KeptLog
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.kit import (
@@ -43,37 +43,29 @@ from etcd_dr.domain.readiness.kit import (
     log_check,
     other_keys_check,
     passed,
-    recovery_page,
     signer_check,
     topology_check,
     warned,
 )
+from etcd_dr.domain.readiness.recovery_page import recovery_page
 from etcd_dr.domain.readiness.verdict import ReadinessTerms
 from etcd_dr.domain.retention.policy import RetentionPolicy, Stay, expected_stay
 from etcd_dr.domain.signatures import SIGNERS_NAME
 from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.companions import closed_in
 from etcd_dr.domain.snapshots.judgement import judge_age, judge_drills, judge_newest
+from etcd_dr.domain.snapshots.key_files import closed_in
 from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, NeededKey
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import (
-    FileSink,
-    MemberHost,
-    PackedProgram,
-    Restorer,
-    StartedProgram,
-    StartProgram,
-    check_new_directory,
-    whole_file,
-)
-from etcd_dr.ports.object_store import Decoder
+from etcd_dr.ports.machine import FileSink, check_new_directory, whole_file
+from etcd_dr.ports.programs import MemberHost, PackedProgram, Restorer, StartedProgram, StartProgram
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log, read_segment
-from etcd_dr.workflows.recovery.status import read_lock
+from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 
 _MOST_BYTES = 1 << 20

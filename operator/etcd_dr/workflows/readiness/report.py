@@ -25,7 +25,8 @@ from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import FileExists, ManifestInvalid, ObjectMissing
 from etcd_dr.ports.machine import FileSink, whole_file
-from etcd_dr.ports.object_store import Signatures, StoreEntry
+from etcd_dr.ports.object_store import StoreEntry
+from etcd_dr.ports.signatures import Signatures
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import look_at_marker

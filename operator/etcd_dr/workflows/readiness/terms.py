@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from etcd_dr.config import Target
+from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.recording import KnownChanges, RecordingTerms, known_changes
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, Outlook, judge_objectives
 from etcd_dr.domain.readiness.report import MonthFacts, ReportTerms

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from etcd_dr import boltdb
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, id_text, parse_id_text
 from etcd_dr.domain.database import DatabaseStatus, HashKv
-from etcd_dr.domain.members.cluster_view import place_of
+from etcd_dr.domain.members.urls import place_of
 from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import Facts

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.examination import bumped_hash_kv
-from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import DATABASE, HashKv
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, PlaceData, Preflight, TalosPreflight
@@ -26,8 +26,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode
-from etcd_dr.ports.machine import RestoreOrder
 from etcd_dr.ports.object_store import Download
+from etcd_dr.ports.programs import RestoreOrder
 from etcd_dr.workflows.recovery.source_data import _early_copies, _manifest, planned_bump, source_file
 from etcd_dr.workflows.recovery.work import Work
 

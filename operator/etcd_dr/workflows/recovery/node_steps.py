@@ -22,11 +22,11 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode, Node
+from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.recovery.data_directories import built_directory, find_tool, place_from_store
 from etcd_dr.workflows.recovery.work import Work
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import check_can_store
-from etcd_dr.workflows.snapshots.companions import read_companions
 
 MARGIN_BYTES = 64 << 20
 _MOST_READ = 24

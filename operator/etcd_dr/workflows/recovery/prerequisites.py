@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.clock_skew import ago
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.disk_space import built_bytes
 from etcd_dr.domain.readiness.kit import KitCheck, failed, left_out, passed, warned
 from etcd_dr.domain.recovery.assessment import Assessment
@@ -21,11 +22,11 @@ from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_target, local_bytes_needed
 from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import ago, count, size
+from etcd_dr.domain.text import count, size
 from etcd_dr.errors import EtcdDrError, StoreError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.machine import Restorer
-from etcd_dr.ports.object_store import Decoder
+from etcd_dr.ports.codec import Decoder
+from etcd_dr.ports.programs import Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.kit import try_key
 from etcd_dr.workflows.recovery.node_steps import MARGIN_BYTES

@@ -31,14 +31,14 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.machine import JournalStore
+from etcd_dr.workflows.defragmentation_record import await_defragmentation
+from etcd_dr.workflows.journal.lock import HeldLock, acquire_lock, read_lock, release_lock
+from etcd_dr.workflows.journal.store import OnEntry, Recorder, known_plan
 from etcd_dr.workflows.recovery import (
     source_data,
 )
 from etcd_dr.workflows.recovery.executor import carry_out_steps, undo_steps
-from etcd_dr.workflows.recovery.journal import OnEntry, Recorder, known_plan
-from etcd_dr.workflows.recovery.status import HeldLock, acquire_lock, read_lock, release_lock
 from etcd_dr.workflows.recovery.work import RecoveryPorts, Work
-from etcd_dr.workflows.upkeep.record import await_defragmentation
 
 FactsNow = Callable[[], PlanFacts]
 _CHANGED_FOR = 10.0

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Protocol, Self
 
 from etcd_dr import __version__
-from etcd_dr.config import Target
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.nodes.surroundings import Difference, compare_by_hand
 from etcd_dr.domain.recovery.assessment import Assessment, Present, QuorumStatus, Statement
@@ -41,16 +41,21 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.ports.machine import EtcdPrograms, JournalStore, find_restore_tools
-from etcd_dr.ports.object_store import Decoder, Encoder, ObjectStore
+from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.programs import EtcdPrograms, find_restore_tools
 from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.companions import choose_files, find_missing_companions, read_companions
+from etcd_dr.workflows.journal.lock import read_lock
+from etcd_dr.workflows.journal.status import only_unfinished
 from etcd_dr.workflows.readiness.kit import try_key
+from etcd_dr.workflows.recovery.log_reader import LogReader
 from etcd_dr.workflows.recovery.plan import (
     AssessPorts,
-    LogReader,
     PlanAuthor,
     Survey,
     assess_cluster,
@@ -60,10 +65,8 @@ from etcd_dr.workflows.recovery.plan import (
     read_log,
     snapshot_with_companions,
 )
-from etcd_dr.workflows.recovery.status import only_unfinished, read_lock
 from etcd_dr.workflows.recovery.work import RecoveryPorts
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.companions import choose_files, find_missing_companions, read_companions
 from etcd_dr.workflows.watched.look import ExternalBackupDependencies, WatchOrder, read_newest_good
 from etcd_dr.workflows.watched.store import WatchedStore
 

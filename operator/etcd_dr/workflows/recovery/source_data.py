@@ -21,8 +21,8 @@ from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.source import TRAILER_BYTES
+from etcd_dr.domain.auth_users import LoginResult, known_users
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment
-from etcd_dr.domain.cluster_content import LoginResult, known_users
 from etcd_dr.domain.database import DatabaseStatus, Examination, HashKv
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
@@ -55,7 +55,7 @@ from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.work import Work
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.expectations import find_user, judge_login, read_users
-from etcd_dr.workflows.snapshots.stream import fetch_snapshot, receive_stream
+from etcd_dr.workflows.transfer import fetch_snapshot, receive_stream
 
 
 def source_file(execution: Work) -> Path:

@@ -23,7 +23,7 @@ from etcd_dr.domain.recovery.candidate import Way
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ByHand
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import (
     AccessDenied,
     Cancelled,
@@ -40,10 +40,11 @@ from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import ControlPlane, Node, TalosActor, TalosFleet
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.ports.machine import FileSink, JournalStore, PartFile, Restorer, WorkPlace, WorkPlaces, whole_file
+from etcd_dr.ports.machine import FileSink, JournalStore, PartFile, WorkPlace, WorkPlaces, whole_file
+from etcd_dr.ports.programs import Restorer
 from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.journal import Recorder
+from etcd_dr.workflows.journal.store import Recorder
 from etcd_dr.workflows.snapshots.commit import StoreCheckDependencies
 from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
 

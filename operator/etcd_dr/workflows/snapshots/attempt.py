@@ -21,21 +21,22 @@ from typing import Protocol
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, Manifest
 from etcd_dr.domain.snapshots.member_choice import ObservedMember, RankedMember, choose_witnesses, proxy_candidate
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
-from etcd_dr.domain.snapshots.stream import CheckedStream, SnapshotLimits
+from etcd_dr.domain.snapshots.stream import CheckedStream
 from etcd_dr.errors import Busy, Cancelled, EtcdError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.context import Context, Phase
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.machine import ScratchFile, ScratchSpace
-from etcd_dr.ports.object_store import Encoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.health.observe_members import LiveCluster
 from etcd_dr.workflows.snapshots.database import LiveHash, PlainFile, ask_hash, prove_consistent, prove_intact
-from etcd_dr.workflows.snapshots.stream import BLOCK_BYTES, StoredCopy, StoreStream, receive_stream
+from etcd_dr.workflows.transfer import BLOCK_BYTES, StoredCopy, StoreStream, receive_stream
 
 
 class AttemptDependencies(Protocol):

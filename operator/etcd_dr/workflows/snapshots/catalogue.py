@@ -23,6 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import Standing
 from etcd_dr.domain.snapshots.catalogue import (
@@ -35,7 +36,6 @@ from etcd_dr.domain.snapshots.catalogue import (
 )
 from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import (
     ManifestInvalid,
     StoreError,
@@ -198,8 +198,8 @@ def _judged(records: RecordReader, entries: list[FolderEntry], references: _Name
 
 def _recovered(archive: Archive) -> RecoveredSnapshot | None:
     # These imports load the recovery models, which `snapshot list` does not need.
-    from etcd_dr.workflows.recovery.journal import StoreJournal  # noqa: PLC0415
-    from etcd_dr.workflows.recovery.status import last_recovered  # noqa: PLC0415
+    from etcd_dr.workflows.journal.status import last_recovered  # noqa: PLC0415
+    from etcd_dr.workflows.journal.store import StoreJournal  # noqa: PLC0415
 
     with suppress(StoreError):  # The credentials may grant access only to the snapshots.
         return last_recovered(StoreJournal(archive))

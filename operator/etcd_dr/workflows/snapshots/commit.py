@@ -34,8 +34,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Busy, Cancelled, StoreError, StoreFull
+from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.object_store import Encoder
 from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive, name_snapshot, unnamed_snapshots
 

@@ -19,32 +19,25 @@ the file is hashed at the revisions in the response. These cases are not mismatc
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from etcd_dr import __version__, boltdb
-from etcd_dr.domain.database import NEVER_COMPACTED, DatabaseStatus, HashKv, key_of
+from etcd_dr.domain.database import NEVER_COMPACTED, DatabaseStatus, HashKv
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.member_choice import ObservedMember, Witnesses, choose_witnesses
-from etcd_dr.domain.snapshots.proof import DrillCheck, HashKvWitness, Proof, ProofLevel, ProofOrigin, ProofResult
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.snapshots.proof import HashKvWitness, Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdError, RevisionUnavailable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdMember
-from etcd_dr.ports.machine import RunningMember
 from etcd_dr.workflows.health.observe_members import LiveCluster, read_with_quorum
 
 _MOST_FINDINGS = 50
 _UNKNOWN_SOURCE = 0
 _NEWEST = 0  # Revision 0 selects the current revision (rpc.proto, HashKVRequest).
-_KEY_BUCKET = b"key"
-_TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
-_STOP_EVERY = 10_000
-_MOST_NAMED = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,139 +326,3 @@ def _place(response: HashKv | HashKvWitness) -> str:
     is_uncompacted = response.compact_revision <= NEVER_COMPACTED
     compacted = "never compacted" if is_uncompacted else f"compacted at {response.compact_revision}"
     return f"revision {response.revision} ({compacted})"
-
-
-@dataclass(frozen=True, slots=True)
-class MemberComparison:
-    """Compares a restored member with the snapshot file and the manifest during a drill.
-
-    HashKV covers all of the data. A sample of keys is also compared byte for byte, which is easy to reproduce
-    independently. Sampling takes two passes over the file and keeps only the sample in memory.
-
-    Leases can expire while the member runs, so reads use the snapshot's revision. Before etcd 3.5.10, HashKV rejects a
-    revision that equals the compact revision. The current revision is then requested instead, and the hash is used only
-    if the revision has not advanced.
-
-    `deadline` is the timeout for each request in seconds. `stop` is called periodically and raises to cancel.
-    """
-
-    plain: Path
-    running: RunningMember
-    status: DatabaseStatus
-    manifest: Manifest
-    deadline: float
-    stop: Callable[[], object]
-
-    def carry_out(self, *, sample: int, chance: random.Random) -> tuple[list[DrillCheck], int]:
-        """Run all comparisons. Return their results and the number of sampled keys. Raises EtcdError."""
-        revision = self.status.current_revision
-        checks = [self._with_manifest(), self._revision(), self._hash()]
-        self.stop()
-        keys = _choose_keys(self.plain, count=sample, chance=chance, stop=self.stop)
-        member_values = self.running.admin.sample_keys(keys, revision=revision, deadline=self.deadline)
-        different, has_marker = _compare_keys(self.plain, keys, member_values, stop=self.stop)
-        checks.append(self._key_count(has_marker=has_marker))
-        examples = ", ".join(repr(key)[:80] for key in different[:_MOST_NAMED])
-        detail = f"{count(len(keys), 'sampled key')} {for_count(len(keys), 'matches', 'match')}"
-        if different:
-            detail = (
-                f"{len(different)} of {count(len(keys), 'sampled key')} "
-                f"{for_count(len(different), 'differs', 'differ')}: {examples}"
-            )
-        checks.append(DrillCheck("sample", detail, passed=not different))
-        return checks, len(keys)
-
-    def _with_manifest(self) -> DrillCheck:
-        manifest = self.manifest.database
-        status = self.status
-        pairs = [
-            ("revision", status.current_revision, manifest.revision),
-            ("live keys", status.live_key_count, manifest.live_keys),
-        ]
-        if manifest.hash_kv is not None and status.hash_kv is not None:
-            pairs.append(("HashKV", status.hash_kv.hash, manifest.hash_kv.hash))
-        mismatches = [
-            f"{name}: the file has {actual}, but the manifest has {expected}"
-            for name, actual, expected in pairs
-            if actual != expected
-        ]
-        return DrillCheck("manifest", "; ".join(mismatches) or "the file matches its manifest", passed=not mismatches)
-
-    def _revision(self) -> DrillCheck:
-        actual = self.running.member.status(deadline=self.deadline).revision
-        expected = self.status.current_revision
-        detail = f"revision {actual}" if actual == expected else f"revision {actual}, but the snapshot has {expected}"
-        return DrillCheck("revision", detail, passed=actual >= expected)
-
-    def _hash(self) -> DrillCheck:
-        try:
-            live = self._live_hash()
-            file_hash = boltdb.hash_kv(
-                self.plain, revision=live.revision, compact_revision=live.compact_revision, stop=self.stop
-            )
-        except RevisionUnavailable as error:
-            return DrillCheck("hash", f"cannot compare HashKV: {error.message}", passed=None)
-        if live.hash == file_hash.hash:
-            return DrillCheck("hash", f"same HashKV {live.hash} at {_place(live)}", passed=True)
-        return DrillCheck(
-            "hash", f"HashKV is {live.hash} at {_place(live)}, but the snapshot has {file_hash.hash}", passed=False
-        )
-
-    def _live_hash(self) -> HashKv:
-        try:
-            return self.running.member.hash_kv(revision=self.status.current_revision, deadline=self.deadline)
-        except RevisionUnavailable as error:
-            if error.context.get("reason") != "compacted":
-                raise
-        return self.running.member.hash_kv(revision=_NEWEST, deadline=self.deadline)
-
-    def _key_count(self, *, has_marker: bool) -> DrillCheck:
-        """Compare the key counts of the member and the snapshot.
-
-        `has_marker` is true if the file contains the empty record that a revision bump creates. The file's live key
-        count includes that record, as etcdutl's does, but a Range request never returns it.
-        """
-        actual = self.running.admin.count_keys(revision=self.status.current_revision, deadline=self.deadline)
-        expected = self.status.live_key_count
-        if expected is not None and has_marker:
-            expected -= 1
-        detail = (
-            count(actual, "key") if actual == expected else f"{count(actual, 'key')}, but the snapshot has {expected}"
-        )
-        return DrillCheck("keys", detail, passed=actual == expected)
-
-
-def _records(path: Path, stop: Callable[[], object]) -> Iterator[tuple[bytes, bytes]]:
-    for number, record in enumerate(boltdb.iter_records(path, _KEY_BUCKET)):
-        if number % _STOP_EVERY == 0:
-            stop()
-        yield record
-
-
-def _choose_keys(path: Path, *, count: int, chance: random.Random, stop: Callable[[], object]) -> tuple[bytes, ...]:
-    """Return up to `count` sorted keys, chosen by uniform reservoir sampling of the file's records.
-
-    Raises SnapshotDamaged or FileUnreadable.
-    """
-    chosen: list[bytes] = []
-    for number, (_, value) in enumerate(_records(path, stop)):
-        position = number if number < count else chance.randrange(number + 1)
-        if position < count:
-            chosen[position : position + 1] = [key_of(value)]
-    return tuple(sorted({key for key in chosen if key}))
-
-
-def _compare_keys(
-    path: Path, keys: Sequence[bytes], member_values: Mapping[bytes, bytes], *, stop: Callable[[], object]
-) -> tuple[list[bytes], bool]:
-    """Return the keys that differ between the member and the file, and whether the file has a revision bump marker.
-
-    A key that is absent from `member_values` matches only if its latest record in the file is a tombstone.
-    """
-    file_values: dict[bytes, bytes | None] = dict.fromkeys(keys)
-    has_marker = False
-    for name, value in _records(path, stop):
-        has_marker |= not value
-        if (key := key_of(value)) in file_values:
-            file_values[key] = None if len(name) == _TOMBSTONE_BYTES else value
-    return [key for key in file_values if member_values.get(key) != file_values[key]], has_marker

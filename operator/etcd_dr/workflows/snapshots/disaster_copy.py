@@ -18,7 +18,7 @@ from typing import Protocol
 from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseCopy
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
 from etcd_dr.hints import ShellCommand, hint

@@ -31,11 +31,11 @@ from etcd_dr import __version__, boltdb
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.domain.changes.change_log import Moment
 from etcd_dr.domain.changes.choosing import MomentToDrill
-from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import log_end
-from etcd_dr.domain.nodes.surroundings import Expectations
-from etcd_dr.domain.recovery.source_choice import server_version
+from etcd_dr.domain.nodes.expectations import Expectations
+from etcd_dr.domain.recovery.versions import server_version
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.proof import (
     DrillCheck,
@@ -54,14 +54,17 @@ from etcd_dr.domain.text import one_line
 from etcd_dr.errors import EtcdError, MemberUnreachable, ObjectMissing, RevisionUnavailable, SnapshotDamaged, StoreError
 from etcd_dr.ports.context import Phase
 from etcd_dr.ports.etcd import EtcdLogin
-from etcd_dr.ports.machine import FileSink, MemberHost, ScratchDirectories
+from etcd_dr.ports.machine import FileSink, ScratchDirectories
+from etcd_dr.ports.programs import MemberHost
 from etcd_dr.workflows.changes.build import ApplyChangesDependencies, BuiltMoment, put_behind, room_for
 from etcd_dr.workflows.changes.read import UNUSABLE
-from etcd_dr.workflows.recovery.raise_revisions import SingleMemberRestoreDependencies, restore_alone
 from etcd_dr.workflows.snapshots.commit import record_proofs
-from etcd_dr.workflows.snapshots.database import MemberComparison, PlainFile, prove_intact
-from etcd_dr.workflows.snapshots.expectations import KeyFileDependencies, find_expectations, try_stored_key_files
-from etcd_dr.workflows.snapshots.stream import fetch_snapshot
+from etcd_dr.workflows.snapshots.database import PlainFile, prove_intact
+from etcd_dr.workflows.snapshots.expectations import find_expectations
+from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
+from etcd_dr.workflows.snapshots.member_comparison import MemberComparison
+from etcd_dr.workflows.snapshots.raise_revisions import SingleMemberRestoreDependencies, restore_alone
+from etcd_dr.workflows.transfer import fetch_snapshot
 
 _MEMBER = "drill"
 _CALL_SECONDS = 60.0

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
+from etcd_dr.domain.clock_skew import believed
 from etcd_dr.domain.layout import (
     DATA_NAME,
     MANIFEST_NAME,
@@ -33,7 +34,6 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName, ProofResult
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from etcd_dr.domain.text import believed
 from etcd_dr.errors import (
     ManifestInvalid,
     ManifestVersionUnknown,

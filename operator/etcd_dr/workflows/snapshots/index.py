@@ -21,6 +21,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import cache
 
+from etcd_dr.domain.clock_skew import is_ahead
 from etcd_dr.domain.layout import DATA_NAME, PIN_NAME
 from etcd_dr.domain.records import Record, canonical_json
 from etcd_dr.domain.signatures import NOT_ASKED, Vouching
@@ -33,7 +34,6 @@ from etcd_dr.domain.snapshots.index import (
     can_be_indexed,
 )
 from etcd_dr.domain.snapshots.snapshot import DataPresence, SnapshotRecords
-from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive, ReadRecord, RecordCache, RecordReader
 from etcd_dr.workflows.snapshots.folders import FolderEntry, FolderReader, SnapshotFolder, list_folders

@@ -16,9 +16,7 @@ a folder.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
 from functools import partial
 
 from etcd_dr.config.cluster import ChangesSection
@@ -36,15 +34,12 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import count
 from etcd_dr.domain.timestamps import exact_time_document
-from etcd_dr.errors import EtcdDrError, ObjectLocked, SnapshotDamaged, StoreError, StoreUnreachable
+from etcd_dr.errors import EtcdDrError, SnapshotDamaged, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import UnfinishedUpload
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.prune import PrunedChanges, doubtful_names, prune_changes
 from etcd_dr.workflows.changes.read import list_changes
-from etcd_dr.workflows.changes.store import PrunedChanges, doubtful_names, prune_changes
-from etcd_dr.workflows.snapshots.folders import list_uncommitted, parse_folder_name
-from etcd_dr.workflows.snapshots.hidden import has_hidden_manifest
-from etcd_dr.workflows.snapshots.removal import Lock, delete_objects, is_pinned, line_of, sweep_lines
+from etcd_dr.workflows.snapshots.removal import Lock, delete_objects, is_pinned, line_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,105 +241,3 @@ def add_how_to_make_room(
             ShellCommand(f"{prune} --dry-run"),
         )
     error.next_step = hint(error.next_step, advice)
-
-
-@dataclass(frozen=True, slots=True)
-class Leftover:
-    """An unfinished upload or, if `upload` is None, a snapshot folder without a manifest."""
-
-    name: str
-    reason: str
-    is_stale: bool
-    upload: UnfinishedUpload | None = None
-    locked_until: datetime | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class SweepOutcome:
-    """The result of cleaning up interrupted uploads. In a dry run, `removed` lists the planned deletions.
-
-    `retained` lists the leftovers that are too recent or could not be deleted. `failure` is the first store error other
-    than an object lock.
-    """
-
-    removed: tuple[Leftover, ...]
-    kept: tuple[Leftover, ...]
-    locked: tuple[Leftover, ...]
-    failure: StoreError | None = None
-
-
-def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) -> SweepOutcome:
-    """Delete interrupted uploads that are older than `grace`, and expired removal records.
-
-    Raises StoreError if the store is unreachable or cannot be listed.
-    """
-    now = archive.context.clock.now()
-    removed: list[Leftover] = []
-    retained: list[Leftover] = []
-    locked: list[Leftover] = []
-    failure: StoreError | None = None
-    for leftover in [*_uploads(archive, now, grace), *_folders(archive, now, grace)]:
-        if not leftover.is_stale:
-            retained.append(leftover)
-            continue
-        try:
-            is_removed = dry_run or _remove(archive, leftover)
-        except ObjectLocked as error:
-            locked.append(replace(leftover, reason=f"{leftover.reason}; {error.message}", locked_until=error.until))
-            continue
-        except StoreUnreachable:
-            raise
-        except StoreError as error:
-            retained.append(replace(leftover, reason=f"{leftover.reason}; {error.message}"))
-            failure = failure or error
-            continue
-        if not is_removed:
-            retained.append(leftover)
-            continue
-        removed.append(leftover)
-        if not dry_run:
-            archive.emit("upload.swept", snapshot_id=leftover.name, reason=leftover.reason)
-    if not dry_run:
-        sweep_lines(archive)
-    return SweepOutcome(tuple(removed), tuple(retained), tuple(locked), failure)
-
-
-def _uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
-    prefix = archive.layout.snapshots
-    for upload in archive.store.unfinished_uploads(prefix):
-        name = upload.key.removeprefix(prefix).partition("/")[0]
-        if parse_folder_name(name) is not None:
-            age = now - upload.begun_at
-            yield Leftover(name, f"unfinished upload, started {_ago(age)}", age > grace, upload=upload)
-
-
-def _folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
-    for entry in list_uncommitted(archive):
-        is_stale = entry.is_stale(now=now, grace=grace)
-        if is_stale and has_hidden_manifest(archive, SnapshotId.parse(entry.name)):
-            reason = "a delete marker hides the manifest (use `etcd-dr snapshot undelete` to restore it)"
-            yield Leftover(entry.name, reason, is_stale=False)
-            continue
-        objects = "1 object" if entry.object_count == 1 else f"{entry.object_count} objects"
-        reason = f"{objects} without a manifest, last written {_ago(now - entry.newest_object_at)}"
-        yield Leftover(entry.name, reason, is_stale)
-
-
-def _remove(archive: Archive, leftover: Leftover) -> bool:
-    """Delete a leftover and return True. Return False without deleting it if the folder now has a manifest."""
-    store = archive.store
-    layout = archive.layout
-    if leftover.upload is not None:
-        store.abort_unfinished(leftover.upload)
-        return True
-    snapshot_id = SnapshotId.parse(leftover.name)
-    if archive.size_of(layout.manifest(snapshot_id)) is not None:
-        return False
-    for stored in list(store.list(layout.folder(snapshot_id))):
-        store.delete(stored.key)
-    return True
-
-
-def _ago(age: timedelta) -> str:
-    hours = age.total_seconds() / 3600
-    return f"{hours:.0f} h ago" if hours >= 1 else f"{max(0, hours * 60):.0f} min ago"

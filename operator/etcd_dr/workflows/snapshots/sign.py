@@ -26,7 +26,7 @@ from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid, StoreError, StoreUnreachable
-from etcd_dr.ports.object_store import Signatures, no_signing_key
+from etcd_dr.ports.signatures import Signatures, no_signing_key
 from etcd_dr.workflows.archive import Archive, ReadRecord, unnamed_snapshots
 from etcd_dr.workflows.snapshots.commit import record_proofs
 from etcd_dr.workflows.snapshots.removal import bare_line

@@ -23,7 +23,7 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.records import canonical_json, parse_record
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.schedule import (
+from etcd_dr.domain.snapshots.slot_claims import (
     MAX_CLAIM_BYTES,
     MAX_DECISION_BYTES,
     SlotClaim,

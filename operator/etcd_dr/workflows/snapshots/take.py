@@ -25,13 +25,14 @@ from pathlib import Path
 from typing import Protocol
 
 from etcd_dr import __version__
-from etcd_dr.domain.cluster import EtcdVersion, MemberList, id_text
+from etcd_dr.domain.cluster import MemberList, id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.membership import advise
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.signatures import sign_it_elsewhere
-from etcd_dr.domain.snapshots.companions import closed_secrets
+from etcd_dr.domain.snapshots.key_files import closed_secrets
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
@@ -55,6 +56,8 @@ from etcd_dr.ports.context import Pause, Phase
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.machine import GatheredFiles
 from etcd_dr.workflows import ensure_configured
+from etcd_dr.workflows.companions import CompanionOrder, gather_companions, store_companions
+from etcd_dr.workflows.defragmentation_record import await_defragmentation
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, Attempt, AttemptDependencies, Received, SnapshotHooks
 from etcd_dr.workflows.snapshots.claim import Claim, claim_for, meant_clusters
@@ -65,10 +68,9 @@ from etcd_dr.workflows.snapshots.commit import (
     stored_usage,
     topology_of,
 )
-from etcd_dr.workflows.snapshots.companions import CompanionOrder, gather_companions, store_companions
-from etcd_dr.workflows.snapshots.expectations import find_expectations, try_key_files
+from etcd_dr.workflows.snapshots.expectations import find_expectations
+from etcd_dr.workflows.snapshots.key_files import try_key_files
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
-from etcd_dr.workflows.upkeep.record import await_defragmentation
 
 _DAMAGED_TRIES = 2
 

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr.domain.cluster import parse_id_text
 from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import (
     DecryptionFailed,
     EtcdDrError,
@@ -32,12 +32,13 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
 from etcd_dr.ports.machine import ScratchSpace
+from etcd_dr.workflows.companions import check_companions
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.snapshots.commit import database_facts, record_proofs
-from etcd_dr.workflows.snapshots.companions import check_companions
 from etcd_dr.workflows.snapshots.database import PlainFile, prove_consistent, prove_intact
-from etcd_dr.workflows.snapshots.expectations import KeyFileDependencies, find_expectations, try_stored_key_files
-from etcd_dr.workflows.snapshots.stream import Decoded, StoredAnswer, decode_stored, read_back, unreadable
+from etcd_dr.workflows.snapshots.expectations import find_expectations
+from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
+from etcd_dr.workflows.transfer import Decoded, StoredAnswer, decode_stored, read_back, unreadable
 
 if TYPE_CHECKING:  # this module loads numpy
     from etcd_dr.workflows.changes.build import ProvenChanges

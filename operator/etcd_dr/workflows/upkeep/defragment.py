@@ -18,10 +18,10 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Protocol
 
+from etcd_dr.domain.clock_skew import ago
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.defragmentation import Defragmentation, UpkeepRecord
-from etcd_dr.domain.health.findings.rule import ClusterRound
-from etcd_dr.domain.text import ago
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.upkeep.alarm import SpaceAlarm
 from etcd_dr.domain.upkeep.plan import (
     SPECIFY_MEMBERS,
@@ -40,13 +40,13 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.defragmentation_record import read_upkeep, write_upkeep
 from etcd_dr.workflows.health.observe_cluster import reachable_url
+from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.member_steps import await_compaction
-from etcd_dr.workflows.recovery.status import read_lock
 from etcd_dr.workflows.recovery.work import RecoveryLimits
 from etcd_dr.workflows.snapshots.slots import open_claim
-from etcd_dr.workflows.upkeep.record import read_upkeep, write_upkeep
 
 _LIMITS = RecoveryLimits()
 _UPLOAD_LIVES = timedelta(minutes=15)  # Older uploads are assumed to be abandoned.

@@ -20,8 +20,8 @@ from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.watched.classification import NameMatch, match_name
 from etcd_dr.domain.watched.file_kind import HEAD_BYTES, Content, FileFormat, FileKind, recognise
 from etcd_dr.errors import DecryptionFailed, IdentityMissing, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.watched.unwrap import MAX_LAYERS, MAX_PLAIN_BYTES, UnwrapDependencies
 
 _COMPRESSED = (FileFormat.GZIP, FileFormat.ZSTD, FileFormat.XZ, FileFormat.BZIP2, FileFormat.ZLIB)

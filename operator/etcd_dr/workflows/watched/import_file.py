@@ -42,16 +42,18 @@ from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.protobuf import Malformed, message_of
 from etcd_dr.domain.signatures import sign_it_elsewhere
 from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Catalogue
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.stream import TRAILER_BYTES, SnapshotLimits
+from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
 from etcd_dr.domain.text import moment
 from etcd_dr.domain.watched.file_kind import FileFormat
 from etcd_dr.domain.watched.imported_time import ImportedTime, TimeClues, check_taken_at, imported_time
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, TimeUnknown, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import Encoder, ObjectStore, StoreEntry
+from etcd_dr.ports.codec import Encoder
+from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.commit import (
     commit_snapshot,
@@ -62,7 +64,7 @@ from etcd_dr.workflows.snapshots.commit import (
 )
 from etcd_dr.workflows.snapshots.database import PlainFile, prove_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
-from etcd_dr.workflows.snapshots.stream import StoredCopy, StoreStream
+from etcd_dr.workflows.transfer import StoredCopy, StoreStream
 from etcd_dr.workflows.watched.unwrap import (
     MAX_PLAIN_BYTES,
     UnwrapDependencies,

@@ -36,19 +36,9 @@ from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.watched.classification import BackupClassifier, NameMatch, match_name
 from etcd_dr.domain.watched.file_kind import Content
-from etcd_dr.domain.watched.files import (
-    LEDGER_NAME,
-    BadFile,
-    FoundFile,
-    ServerToken,
-    Survey,
-    WatchLedger,
-    classify_bad_files,
-    clusters_in,
-    survey,
-    with_clocks,
-)
+from etcd_dr.domain.watched.files import LEDGER_NAME, BadFile, ServerToken, WatchLedger, clusters_in
 from etcd_dr.domain.watched.imported_time import ImportedTime, TimeClues, imported_time
+from etcd_dr.domain.watched.scan_plan import FoundFile, Survey, classify_bad_files, survey, with_clocks
 from etcd_dr.errors import (
     Cancelled,
     DecryptionFailed,
@@ -71,7 +61,7 @@ from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import stored_usage
 from etcd_dr.workflows.snapshots.database import PlainFile, ask_hash, prove_consistent
 from etcd_dr.workflows.snapshots.removal import delete_objects, line_of, list_lines
-from etcd_dr.workflows.snapshots.stream import StoredAnswer, StoredCopy
+from etcd_dr.workflows.transfer import StoredAnswer, StoredCopy
 from etcd_dr.workflows.watched.identify import identify_file, identify_head, read_head
 from etcd_dr.workflows.watched.import_file import BOOTSTRAP_LABEL, FileImport, ImportDependencies, ImportOrder
 from etcd_dr.workflows.watched.store import WatchedFiles, read_ledger

@@ -18,19 +18,20 @@ from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 
 from etcd_dr.domain.layout import DATA_NAME, ClusterLayout, SnapshotId
-from etcd_dr.domain.watched.files import LEDGER_NAME, FoundFile, WatchLedger
+from etcd_dr.domain.watched.files import LEDGER_NAME, WatchLedger
+from etcd_dr.domain.watched.scan_plan import FoundFile
 from etcd_dr.errors import ManifestInvalid, ObjectMissing
 from etcd_dr.ports.object_store import (
     ObjectStore,
     OnOmitted,
     PresignedUrl,
     ReadableStore,
-    Signatures,
     StoreEntry,
     StoreGuarantees,
     UnfinishedUpload,
     Upload,
 )
+from etcd_dr.ports.signatures import Signatures
 from etcd_dr.workflows.archive import Archive
 
 

@@ -42,9 +42,9 @@ from etcd_dr.domain.watched.file_kind import (
 from etcd_dr.domain.watched.padding import check_padding
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import ScratchFile, ScratchSpace
-from etcd_dr.ports.object_store import Decoder
 
 MAX_LAYERS = 4
 _MOST_FILES = 1000

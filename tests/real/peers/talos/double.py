@@ -26,7 +26,7 @@ from grpclib import GRPCError
 from grpclib.const import Status
 
 from etcd_dr.adapters.etcd.proto import rpc_pb2
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import log_tail
 from fakes.loopback import client_tls, server_tls
 from real.peers.talos.api import MachineApi

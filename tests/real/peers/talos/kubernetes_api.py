@@ -16,7 +16,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from fakes.loopback import client_tls
 from real.peers.talos.node import Node
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.faults import Faults
 from real.peers.talos.settings import MachineType, TalosRelease, TalosSettings

@@ -23,7 +23,7 @@ from grpclib.const import Cardinality, Handler
 from grpclib.protocol import H2Protocol
 from grpclib.server import Server, Stream
 
-from etcd_dr.adapters.local_cluster import TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, time_pb2
 from fakes.loopback import server_tls
 from real.peers.talos.api import MachineApi

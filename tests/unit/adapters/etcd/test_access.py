@@ -18,9 +18,9 @@ from etcd_dr.adapters.connections import (
     read_password,
     read_tls_material,
 )
-from etcd_dr.adapters.etcd.client import ConfiguredLogin
-from etcd_dr.adapters.local_cluster import TlsFiles
-from etcd_dr.domain.cluster_content import HASH_BYTES
+from etcd_dr.adapters.etcd.login import ConfiguredLogin
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
+from etcd_dr.domain.auth_users import HASH_BYTES
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint_commands
 from fakes.etcd_section import authority_in, etcd_section

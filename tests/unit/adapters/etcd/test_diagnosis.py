@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from etcd_dr.adapters.connections import accepting_context, parse_endpoint, read_tls_material
 from etcd_dr.adapters.etcd.diagnosis import explain_connection
 from etcd_dr.adapters.etcd.relay import TlsRelay
-from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.local_listeners import _is_here
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.members.observation import CertificateRole

@@ -11,9 +11,9 @@ import pytest
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.local_cluster.single_member import ThrowawayMembers
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import Cancelled
-from etcd_dr.ports.machine import EtcdProgram
+from etcd_dr.ports.programs import EtcdProgram
 
 
 class EndlessPrograms:

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.local_cluster import LocalAuthority
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.adapters.platforms.client_certificate import read_client_tls
 from etcd_dr.adapters.platforms.shell import LocalShell, Visit
 from etcd_dr.domain.nodes.discovery import ClientFiles

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from etcd_dr.adapters.platforms.keeper import KEEPER_OF, pod_beside_claims
+from etcd_dr.adapters.etcd_settings import EtcdSettings
+from etcd_dr.adapters.platforms.keeper import pod_beside_claims
 from etcd_dr.adapters.platforms.pods import _started_with
 from etcd_dr.adapters.platforms.scheduling_gate import _template
-from etcd_dr.adapters.platforms.settings import EtcdSettings
-from etcd_dr.domain.nodes.statefulset import StatefulSet
+from etcd_dr.domain.nodes.statefulset import KEEPER_OF, StatefulSet
 from fakes.statefulset import SetDocuments
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"

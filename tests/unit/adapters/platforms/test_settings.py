@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.platforms.settings import (
+from etcd_dr.adapters.etcd_settings import (
     READ_CONFIG,
     ConfigFile,
     EtcdSettings,

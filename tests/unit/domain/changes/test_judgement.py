@@ -11,13 +11,13 @@ from itertools import pairwise
 from typing import Any
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment
+from etcd_dr.domain.changes.findings import judge_changes
 from etcd_dr.domain.changes.recording import (
     Gap,
     KnownChanges,
     RecordingState,
     RecordingTerms,
     covered_times,
-    judge_changes,
     known_changes,
 )
 from etcd_dr.domain.findings import Severity

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.changes.payload import PLACE, RECORD, Block, PayloadWriter, cut, joined, place_of
+from etcd_dr.domain.changes.comparison import PLACE, RECORD, Block, joined
+from etcd_dr.domain.changes.payload import PayloadWriter, cut, place_of
 from etcd_dr.domain.protobuf import Malformed, encoded_field
 from fakes.objects import message
 from rows import rows

@@ -6,8 +6,9 @@ from dataclasses import replace
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.health.report import member_rows
-from etcd_dr.domain.members.cluster_view import ClusterView, same_place
+from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Answer, EndpointObservation, MemberMetrics
+from etcd_dr.domain.members.urls import same_place
 from fakes.health_round import observed
 from fakes.observations import CLUSTER_ID, REFUSED, all_list, endpoint_of, healthy, member_id, row
 from rows import rows

@@ -9,17 +9,8 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.health.log_causes import (
-    CAUSES,
-    Cause,
-    fill_hint,
-    find_cause,
-    find_damage,
-    find_removal,
-    log_end,
-    read_log,
-)
-from etcd_dr.hints import ShellCommand, hint, hint_commands
+from etcd_dr.domain.health.log_causes import CAUSES, Cause, find_cause, find_damage, find_removal, log_end, read_log
+from etcd_dr.hints import ShellCommand, fill_hint, hint, hint_commands
 from rows import rows
 
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from etcd_dr.domain.health.log_causes import last_time, lines_since, time_of
+from etcd_dr.domain.health.log_times import last_time, lines_since, time_of
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
 AT = datetime(2026, 8, 20, 11, 59, 58, 500_000, tzinfo=UTC)

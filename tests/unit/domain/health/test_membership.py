@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_dr.domain.cluster import EtcdVersion, Member
+from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.membership import advise
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers, raft_members_in_log
 from rows import rows

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.domain.objects.body import Body
 from etcd_dr.domain.objects.preparing import (
     as_stranger,
     for_create,
@@ -21,7 +22,7 @@ from etcd_dr.domain.objects.preparing import (
     with_new_uids,
 )
 from etcd_dr.domain.objects.resources import Resource, Resources, as_served, definition_v1
-from etcd_dr.domain.objects.stored import Body, StoredObject
+from etcd_dr.domain.objects.stored import StoredObject
 from fakes.objects import GOING, document, found, message, numbered, owned, owner
 from fakes.stored_objects import Document, document_of
 from rows import rows

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.domain.objects.finished_tasks import finished_by
 from etcd_dr.domain.objects.plan import ObjectAction, Planned, waves
-from etcd_dr.domain.objects.rules import claim_names, finished_by, holding_finalizers, in_order, made_again
+from etcd_dr.domain.objects.rules import claim_names, holding_finalizers, in_order, made_again
 from etcd_dr.domain.objects.stored import StoredObject
 from fakes.objects import found, message, numbered, owned, owner
 from rows import rows

@@ -10,17 +10,9 @@ from typing import Any
 import cbor2
 import pytest
 
-from etcd_dr.domain.objects.stored import (
-    METADATA,
-    SELF_DESCRIBED,
-    SPEC,
-    Body,
-    Identity,
-    Owner,
-    Step,
-    may_be_going,
-    read_object,
-)
+from etcd_dr.domain.objects.body import Body, Step
+from etcd_dr.domain.objects.cbor import SELF_DESCRIBED
+from etcd_dr.domain.objects.stored import METADATA, SPEC, Identity, Owner, may_be_going, read_object
 from etcd_dr.domain.objects.wanted import is_kind
 from fakes.objects import GOING, document, entry, owned, owner, read
 from fakes.stored_objects import METADATA as METADATA_SCHEMA

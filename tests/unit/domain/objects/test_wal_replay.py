@@ -7,7 +7,8 @@ import random
 import pytest
 
 from etcd_dr.domain.objects.wal_replay import Followed, KeyStates, follow
-from etcd_dr.domain.write_ahead_log import read_log_file, read_request
+from etcd_dr.domain.wal_requests import read_request
+from etcd_dr.domain.write_ahead_log import read_log_file
 from fakes.member_log import MemberLogFile, Request, alarm, condition, delete, put, revoke, txn
 from rows import bend
 

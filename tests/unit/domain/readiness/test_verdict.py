@@ -11,14 +11,14 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.config import parse_config
 from etcd_dr.config.layers import resolve_all
+from etcd_dr.config.load import parse_config
 from etcd_dr.documents.readiness import ReadinessDocument
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import K3S, Server
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.readiness.objectives import RtoBasis
 from etcd_dr.domain.readiness.verdict import (
     ReadinessFacts,

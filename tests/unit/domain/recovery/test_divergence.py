@@ -6,7 +6,7 @@ from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.recovery.assessment import MemberHash
-from etcd_dr.domain.recovery.histories import hash_question, judge_divergence
+from etcd_dr.domain.recovery.divergence import hash_question, judge_divergence
 from fakes.observations import all_bent, bent, healthy, member_id, silent, without_quorum
 from rows import rows
 

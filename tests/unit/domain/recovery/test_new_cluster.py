@@ -20,7 +20,8 @@ from etcd_dr.domain.recovery.new_cluster import (
     expected_ids,
     member_id,
 )
-from etcd_dr.domain.recovery.plan import ExpectedCluster, ExpectedMember, SourceChoice, StepList
+from etcd_dr.domain.recovery.plan import ExpectedCluster, ExpectedMember, SourceChoice
+from etcd_dr.domain.recovery.step_list import StepList
 from fakes.catalogue import catalogue_of
 from fakes.clock import MORNING
 

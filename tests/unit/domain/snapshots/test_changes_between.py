@@ -7,7 +7,6 @@ from datetime import timedelta
 from typing import Any
 
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.snapshots.judgement import changes_in
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
     CompanionsFacts,
@@ -15,6 +14,7 @@ from etcd_dr.domain.snapshots.manifest import (
     StageFacts,
     TopologyMember,
 )
+from etcd_dr.domain.snapshots.regressions import changes_in
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalogue import snapshot
 from fakes.clock import MORNING

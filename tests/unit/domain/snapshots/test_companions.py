@@ -13,17 +13,14 @@ from etcd_dr.domain.readiness.verdict import ReadinessFacts, Recoverable, judge_
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,
-    closed_in,
-    closed_secrets,
     companion_name,
     find_companion,
-    is_key_file,
     missing_companions,
-    names_in_use,
     pack,
     parse_name,
     unpack,
 )
+from etcd_dr.domain.snapshots.key_files import closed_in, closed_secrets, is_key_file, names_in_use
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged

@@ -11,7 +11,8 @@ from etcd_dr.domain.readiness.kit import KitResult, signer_check
 from etcd_dr.domain.readiness.verdict import ReadinessFacts, ReadinessTerms, Weight, judge_readiness
 from etcd_dr.domain.signatures import Standing, Vouching
 from etcd_dr.domain.snapshots.catalogue import Catalogue, VanishedSnapshot
-from etcd_dr.domain.snapshots.judgement import count_unsigned, judge_newest, judge_signatures
+from etcd_dr.domain.snapshots.judgement import judge_newest
+from etcd_dr.domain.snapshots.signature_findings import count_unsigned, judge_signatures
 from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.hints import hint_commands
 from fakes.catalogue import catalogue_of, following, moment, signed, snapshot, trusting_catalogue

@@ -8,11 +8,11 @@ from datetime import timedelta
 import pytest
 
 from etcd_dr.domain.cluster_content import ClusterContent
-from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy, decide_retention
-from etcd_dr.domain.snapshots.judgement import changes_in
 from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
 from etcd_dr.domain.snapshots.pin import KeyFall, Pin
+from etcd_dr.domain.snapshots.regressions import changes_in
 from etcd_dr.domain.snapshots.selection import AtTime, ById, Latest, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint_commands

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
 from etcd_dr.domain.changes.retention import KeptLog
+from etcd_dr.domain.clock_skew import MOST_SKEW
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import (
     RetentionDecision,
@@ -29,7 +30,6 @@ from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import MOST_SKEW
 from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
 from fakes.shorthand import at, changed, companions, written
 from rows import rows

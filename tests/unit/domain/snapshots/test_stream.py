@@ -9,7 +9,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.snapshots.stream import CheckedStream, SnapshotLimits, StreamCheck
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck
 from etcd_dr.errors import StreamBroken
 from fakes.etcd_database import EtcdDatabase
 from rows import rows

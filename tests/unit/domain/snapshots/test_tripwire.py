@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.nodes.surroundings import Expectations
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import canonical_json, parse_record
 from etcd_dr.domain.snapshots.pin import KeyFall, Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_dr.documents.upgrades import UpgradeRehearsalDocument
 from etcd_dr.domain.nodes.etcd import WrittenSettings, parse_flags
-from etcd_dr.domain.nodes.releases import GONE
+from etcd_dr.domain.nodes.removed_settings import GONE
 from etcd_dr.domain.upgrades.rehearsal import (
     Rehearsal,
     RehearsalStep,

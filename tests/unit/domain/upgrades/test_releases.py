@@ -4,20 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.bundled_etcd import that_bring
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.nodes.releases import (
-    GONE,
-    KNOWN_MINORS,
-    ComingEtcd,
-    coming_etcd,
-    gone_settings,
-    minor_text,
-    minors_between,
-    serves_v2,
-)
+from etcd_dr.domain.nodes.releases import KNOWN_MINORS, ComingEtcd, coming_etcd, minor_text, minors_between
+from etcd_dr.domain.nodes.removed_settings import GONE, gone_settings, serves_v2
 from etcd_dr.errors import UsageError
 from rows import rows
 

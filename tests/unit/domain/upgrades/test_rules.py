@@ -12,12 +12,14 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.cluster import Alarm, EtcdVersion, Member, id_text
+from etcd_dr.domain.cluster import Alarm, Member, id_text
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.findings import member_files, upgrades
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
-from etcd_dr.domain.health.findings.rule import ClusterRound, Rule
+from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.upgrade_survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords, RaftSnapshot, V2Request
 from etcd_dr.domain.members.observation import Answer, Observation

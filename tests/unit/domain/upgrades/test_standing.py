@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import StoredVersions
-from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.upgrade_survey import PROGRAM_OF, KeptSnapshot, find_kept
 from etcd_dr.domain.members.observation import Answer, Observation
 from etcd_dr.domain.nodes.platforms import platform_named

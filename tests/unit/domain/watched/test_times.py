@@ -13,8 +13,9 @@ from etcd_dr.domain.protobuf import encoded_field as field
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import TopologyMember, WatchedFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.watched.files import FoundFile, clusters_in, learned_interval, survey
+from etcd_dr.domain.watched.files import clusters_in, learned_interval
 from etcd_dr.domain.watched.imported_time import TimeClues, imported_time
+from etcd_dr.domain.watched.scan_plan import FoundFile, survey
 from etcd_dr.errors import SnapshotDamaged, TimeUnknown
 from etcd_dr.workflows.watched.import_file import newest_time_in
 from fakes.catalogue import catalogue_of, moment, snapshot

@@ -11,7 +11,8 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.errors import EtcdError
-from etcd_dr.workflows.health.observe_cluster import ClusterObserver, Lanes, ObserveOptions
+from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
+from etcd_dr.workflows.lanes import Lanes
 from fakes.clock import MORNING, FakeClock
 from scenarios.health_world import PATIENT, HealthWorld
 

@@ -6,11 +6,13 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.domain.objects.body import Body
 from etcd_dr.domain.objects.readable import applicable
-from etcd_dr.domain.objects.stored import Body, StoredObject
+from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.errors import SnapshotDamaged
-from etcd_dr.workflows.objects.dry_run import Shown, State, differences, show_object, try_out
+from etcd_dr.workflows.objects.decode import Shown, show_object
+from etcd_dr.workflows.objects.dry_run import State, differences, try_out
 from etcd_dr.workflows.objects.find import FoundObjects
 from fakes.object_server import FakeObjectServer
 from fakes.objects import document, found, owned, owner

@@ -11,7 +11,7 @@ import pytest
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.errors import Busy, JournalDamaged, RecoveryNotVouched, StoreUnreachable
-from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
+from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from fakes.clock import MORNING
 from fakes.signers import Person, signatures_of
 from scenarios.recovery_world import made_plan

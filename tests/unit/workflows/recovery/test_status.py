@@ -7,8 +7,9 @@ import pytest
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.errors import JournalDamaged, ObjectLocked, RecoveryError, RecoveryLocked
-from etcd_dr.workflows.recovery.journal import StoreJournal
-from etcd_dr.workflows.recovery.status import acquire_lock, lock_key, only_unfinished, read_lock, release_lock
+from etcd_dr.workflows.journal.lock import acquire_lock, lock_key, read_lock, release_lock
+from etcd_dr.workflows.journal.status import only_unfinished
+from etcd_dr.workflows.journal.store import StoreJournal
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
 from scenarios.recovery_world import made_plan

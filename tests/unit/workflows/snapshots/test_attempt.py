@@ -12,7 +12,7 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import Busy, Cancelled, StoreDenied
 from etcd_dr.workflows.snapshots.attempt import BlockRelay, MemberGuard
 from etcd_dr.workflows.snapshots.commit import check_can_store
-from etcd_dr.workflows.snapshots.stream import BLOCK_BYTES
+from etcd_dr.workflows.transfer import BLOCK_BYTES
 from fakes.codec import FakeEncoder
 from fakes.local_files import FakeScratch
 from fakes.object_store import FakeObjectStore

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.local_files import DirectoryScratch
+from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.domain.nodes.talos import DATABASE_FILE, FileEntry
 from etcd_dr.errors import AccessDenied, Cancelled, LocalStorageFull, MemberUnreachable, NoUsableMember
 from etcd_dr.workflows.snapshots.disaster_copy import best_copy

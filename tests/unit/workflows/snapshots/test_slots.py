@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.schedule import MAX_DECISION_BYTES, SlotClaim, claim_number
+from etcd_dr.domain.snapshots.slot_claims import MAX_DECISION_BYTES, SlotClaim, claim_number
 from etcd_dr.errors import Busy, ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.snapshots.commit import discard_folder, put_manifest

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.upgrade_survey import SETTINGS, SurveyedMember
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords
 from etcd_dr.domain.nodes.etcd import WrittenSettings
@@ -19,7 +19,7 @@ from etcd_dr.domain.nodes.releases import ComingEtcd
 from etcd_dr.domain.upgrades.rehearsal import Rehearsal
 from etcd_dr.errors import AccessDenied, Cancelled, SnapshotDamaged, ToolMissing
 from etcd_dr.ports.control_plane import TalosNode
-from etcd_dr.ports.machine import StartProgress
+from etcd_dr.ports.programs import StartProgress
 from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts, rehearse_copy
 from etcd_dr.workflows.upgrades.survey import look_at_talos, survey_members, with_unreached
 from fakes.clock import FakeClock

@@ -45,14 +45,8 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.object_store import (
-    NO_SIGNATURES,
-    OnOmitted,
-    Signatures,
-    StoreEntry,
-    StoreGuarantees,
-    UnfinishedUpload,
-)
+from etcd_dr.ports.object_store import OnOmitted, StoreEntry, StoreGuarantees, UnfinishedUpload
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
 _MOST_VERSIONS = 1000
 _OBJECTS = {"ContinuationToken": "NextContinuationToken"}

@@ -23,7 +23,7 @@ from botocore.awsrequest import (
 )
 from botocore.httpsession import ProxyConfiguration
 
-from etcd_dr.adapters.connections import proxy_for
+from etcd_dr.adapters.proxies import proxy_for
 from etcd_dr.config.stores import S3Section
 
 

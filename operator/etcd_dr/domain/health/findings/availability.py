@@ -11,11 +11,12 @@ from itertools import combinations
 
 from etcd_dr.domain.cluster import MemberStatus, id_text
 from etcd_dr.domain.findings import Code, EvidenceValue, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, told
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import make_room
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import raised_alarms, status_of
 from etcd_dr.domain.members.observation import EndpointObservation, increase

@@ -12,9 +12,10 @@ from datetime import timedelta
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.clients import printed_by

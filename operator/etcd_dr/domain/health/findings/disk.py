@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 
 from etcd_dr.domain.cluster import FEWEST_WITH_TOLERANCE, MemberStatus
 from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, has_only_its_log, is_full, told
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.cluster_view import raised_alarms

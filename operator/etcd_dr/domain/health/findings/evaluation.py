@@ -11,6 +11,7 @@ from dataclasses import replace
 from types import ModuleType
 
 from etcd_dr.domain.findings import Code, Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.doctor import FORMER
 from etcd_dr.domain.health.findings import (
@@ -29,13 +30,13 @@ from etcd_dr.domain.health.findings import (
     upgrades,
 )
 from etcd_dr.domain.health.findings.on_pods import in_words_of_pods
-from etcd_dr.domain.health.findings.rule import ClusterRound, Rule
+from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES
 from etcd_dr.domain.health.report import HealthReport, member_rows
 from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
-from etcd_dr.domain.members.cluster_view import place_of
 from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.domain.members.urls import place_of
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.errors import AccessDenied
 

@@ -28,9 +28,10 @@ from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservati
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.findings.services import LONGEST_LINE, found_in_log
-from etcd_dr.domain.health.log_causes import LogCause, lines_since
-from etcd_dr.domain.members.cluster_view import place_of
+from etcd_dr.domain.health.log_causes import LogCause
+from etcd_dr.domain.health.log_times import lines_since
 from etcd_dr.domain.members.observation import by_clock
+from etcd_dr.domain.members.urls import place_of
 from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, talosctl
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, items, mapping

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
-from etcd_dr.domain.cluster import EtcdVersion, MemberStatus
+from etcd_dr.domain.cluster import MemberStatus
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Code, EvidenceValue, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.members.observation import ClockReading, EndpointObservation, certainly_apart
 from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.report import NodeReport

@@ -11,16 +11,19 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime
 
-from etcd_dr.domain.cluster import EtcdVersion, id_text
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing, upgrade_rule
 from etcd_dr.domain.health.membership import advise
-from etcd_dr.domain.health.upgrade_survey import BELIEVES_ITS_DATABASE, UpgradeSurvey, upgrade_rule
+from etcd_dr.domain.health.upgrade_survey import BELIEVES_ITS_DATABASE, UpgradeSurvey
 from etcd_dr.domain.members.cluster_view import ListedMember
 from etcd_dr.domain.nodes.platforms import Platform, platform_named
-from etcd_dr.domain.nodes.releases import minor_of, minor_text, serves_v2
+from etcd_dr.domain.nodes.releases import minor_of, minor_text
+from etcd_dr.domain.nodes.removed_settings import serves_v2
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint

@@ -8,14 +8,15 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberList, MemberStatus, id_text
 from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, sought_in_vain, told
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.report import OUT_OF_REACH
-from etcd_dr.domain.members.cluster_view import same_place
 from etcd_dr.domain.members.observation import EndpointObservation
+from etcd_dr.domain.members.urls import same_place
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd
 from etcd_dr.domain.nodes.report import NodeReport

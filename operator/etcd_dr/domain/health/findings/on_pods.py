@@ -15,11 +15,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.health.log_causes import CAUSES, SLOW_DISK, fill_hint
+from etcd_dr.domain.health.log_causes import CAUSES, SLOW_DISK
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 _NOT_OF_PODS = frozenset({"data.owner", "data.mode", "data.not_mounted", "cert.key_readable"})
 _DOES_NOT_RUN = frozenset({"etcd.down", "etcd.restarts"})

@@ -12,6 +12,7 @@ import shlex
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from etcd_dr.domain.clock_skew import ago
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.findings import Code, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
@@ -21,7 +22,7 @@ from etcd_dr.domain.nodes.bitnami import DISASTER_RECOVERY, roll_pods
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import GATE, Document, StatefulSet, StatefulSetReport
-from etcd_dr.domain.text import ago, count, for_count, one_line
+from etcd_dr.domain.text import count, for_count, one_line
 from etcd_dr.hints import ShellCommand, hint
 
 _BY_API = "The StatefulSet and its pods, PVCs and volumes in the Kubernetes API."

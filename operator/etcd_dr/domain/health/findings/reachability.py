@@ -11,10 +11,11 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import HOW_IT_IS_NOW, latency
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.members.cluster_view import NO_LEADER, local_faults
 from etcd_dr.domain.members.observation import Answer, EndpointObservation, Histogram, MemberMetrics, increase
 from etcd_dr.domain.nodes.platforms import Platform, show_certificate

@@ -9,25 +9,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation, Observation
-from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, judge_quorum
-from etcd_dr.domain.nodes.platforms import Platform, platform_named
+from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
+from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.thresholds import Thresholds
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,80 +64,6 @@ class Rule:
                 severity = match.severity or code.severities[0]
                 member = match.member if label is None else label
                 yield Finding(code.name, severity, match.summary, match.next_step, member, match.evidence, match.about)
-
-
-@dataclass(frozen=True)
-class ClusterRound:
-    """The data collected by one health check, as input for the cluster rules.
-
-    `history` holds the earlier observations, oldest first. Rules that need `history` or `snapshots` report nothing
-    without them. `platform`, such as `talos` or `systemd`, selects the commands in hints, and is empty if no platform
-    is configured. `pods` describes the StatefulSet that runs the members.
-
-    The class does not use slots, because `cached_property` needs an instance dictionary.
-    """
-
-    observation: Observation
-    _: KW_ONLY
-    history: Sequence[Observation] = ()
-    thresholds: Thresholds = field(default_factory=Thresholds)
-    snapshots: SnapshotFacts | None = None
-    platform: str = ""
-    pods: Answer[StatefulSetReport] = NOT_ASKED
-
-    @cached_property
-    def view(self) -> ClusterView:
-        newest = self.snapshots.newest if self.snapshots else None
-        return ClusterView.of(
-            self.observation,
-            expected_cluster_ids=self.snapshots.marker_cluster_ids if self.snapshots else (),
-            misrecorded=newest.database.misrecorded_members if newest else (),
-        )
-
-    @cached_property
-    def quorum(self) -> Quorum:
-        if not self.observation.endpoints:
-            return Quorum(QuorumVerdict.NOT_ASKED, "only backups are monitored, because no members are configured")
-        is_local_fault = len(local_faults(self.observation)) == len(self.observation.endpoints)
-        doctor_command = "etcd-dr doctor" if self.commands.is_examined else ""
-        return judge_quorum(self.view, is_our_fault=is_local_fault, ask_the_nodes=doctor_command)
-
-    @property
-    def commands(self) -> Platform:
-        """The platform-specific commands to suggest in hints."""
-        return platform_named(self.platform)
-
-    @property
-    def now(self) -> datetime:
-        return self.observation.taken_at
-
-    @cached_property
-    def past(self) -> Mapping[int, Sequence[tuple[datetime, EndpointObservation]]]:
-        """The timestamped earlier observations of each member, keyed by member ID and ordered oldest first."""
-        by_member: dict[int, list[tuple[datetime, EndpointObservation]]] = {}
-        for earlier in self.history:
-            for endpoint in earlier.endpoints:
-                status = endpoint.latest_status
-                if status is not None and status.cluster_id == self.view.cluster_id:
-                    by_member.setdefault(status.member_id, []).append((earlier.taken_at, endpoint))
-        return by_member
-
-    def has_members_of(self, snapshot: Manifest) -> bool:
-        """Return whether the snapshot was taken from the current members.
-
-        This identifies the cluster on Talos, which does not report a cluster ID.
-        """
-        index = max((status.raft_index for _, status in self.view.statuses), default=0)
-        return snapshot.is_of([row.member.id for row in self.view.listed], raft_index=index, at=self.now)
-
-    def oldest_within(
-        self, endpoint: EndpointObservation, window_seconds: float
-    ) -> tuple[datetime, EndpointObservation] | None:
-        """Return the member's oldest observation within the time window and its timestamp, or None."""
-        for taken_at, earlier in self.past.get(self.view.member_id(endpoint), ()):
-            if (self.now - taken_at).total_seconds() <= window_seconds:
-                return taken_at, earlier
-        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,3 +180,7 @@ talos_machine = rules_on(TalosObservation, _talos_machine_calls)
 
 def listing(values: Iterable[object]) -> str:
     return ", ".join(str(value) for value in values)
+
+
+upgrade_rule = rules_on(UpgradeSurvey)
+"""The decorator that defines a rule for a planned upgrade."""

@@ -20,24 +20,15 @@ from etcd_dr.domain.findings import Code, EvidenceValue, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import Found, listing
-from etcd_dr.domain.health.log_causes import (
-    CAUSES,
-    NO_IMAGE,
-    LogCause,
-    end_of_last_start,
-    fill_hint,
-    has_served,
-    last_time,
-    lines_since,
-    since_last_start,
-)
-from etcd_dr.domain.members.cluster_view import place_of
+from etcd_dr.domain.health.log_causes import CAUSES, NO_IMAGE, LogCause, end_of_last_start, has_served, since_last_start
+from etcd_dr.domain.health.log_times import last_time, lines_since
 from etcd_dr.domain.members.observation import by_clock
+from etcd_dr.domain.members.urls import place_of
 from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, TalosReport
 from etcd_dr.domain.text import host_and_port, one_line
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 _SEVERAL_ATTEMPTS = 2
 _NEVER_VOTES = "member.never_votes"

@@ -13,29 +13,26 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.changes.recording import judge_changes
-from etcd_dr.domain.cluster import EtcdVersion, MemberStatus, id_text
+from etcd_dr.domain.changes.findings import judge_changes
+from etcd_dr.domain.clock_skew import time_since
+from etcd_dr.domain.cluster import MemberStatus, id_text
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
+from etcd_dr.domain.health.findings.rule import Found, listing
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
 from etcd_dr.domain.retention import lifecycle
-from etcd_dr.domain.snapshots.companions import closed_in
 from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
-from etcd_dr.domain.snapshots.judgement import (
-    Judgement,
-    judge_age,
-    judge_clock,
-    judge_drills,
-    judge_nothing_proven,
-    judge_signatures,
-)
+from etcd_dr.domain.snapshots.judgement import Judgement, judge_age, judge_clock, judge_drills, judge_nothing_proven
+from etcd_dr.domain.snapshots.key_files import closed_in
 from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
+from etcd_dr.domain.snapshots.signature_findings import judge_signatures
 from etcd_dr.domain.snapshots.tripwire import undo_step
-from etcd_dr.domain.text import exceeding_duration, long_duration, time_since
+from etcd_dr.domain.text import exceeding_duration, long_duration
 from etcd_dr.domain.timestamps import exact_time_document
 from etcd_dr.domain.watched.judgement import judge_files, judge_padding
 from etcd_dr.hints import ShellCommand, hint

@@ -10,14 +10,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Code, Severity
 from etcd_dr.domain.health.findings import member_files
-from etcd_dr.domain.health.findings.rule import Found, Rule, listing
-from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey, upgrade_rule
+from etcd_dr.domain.health.findings.rule import Found, Rule, listing, upgrade_rule
+from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.nodes.bundled_etcd import that_bring
-from etcd_dr.domain.nodes.releases import GoneSetting, Minor, gone_settings, minor_of, minor_text
+from etcd_dr.domain.nodes.releases import Minor, minor_of, minor_text
+from etcd_dr.domain.nodes.removed_settings import GoneSetting, gone_settings
 from etcd_dr.domain.text import count, duration
 from etcd_dr.hints import ShellCommand, hint
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.hints import hint_parts
 from fakes.clock import MORNING

@@ -15,9 +15,9 @@ import pytest
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate, silent_members, with_reasons
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.log_causes import CAUSES, LogCause
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.member_records import MemberRecords, RaftSnapshot

@@ -6,9 +6,9 @@ import re
 from dataclasses import replace
 from typing import Any
 
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import Answer
 from etcd_dr.domain.nodes.report import NodeReport

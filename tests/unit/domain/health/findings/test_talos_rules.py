@@ -17,10 +17,10 @@ import pytest
 from etcd_dr.documents.doctor import DoctorDocument
 from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.cluster_check import ClusterRound
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate, with_round
-from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import (
     Answer,

@@ -1,20 +1,13 @@
-"""Values as people read them, and as plain documents."""
+"""Formatting of values for display."""
 
 from __future__ import annotations
 
-import re
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import etcd_dr
-from etcd_dr.domain import documents
-from etcd_dr.domain.documents import as_document
-from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.text import age, count, duration, moment, one_line, plain, rate, size
 
 NOW = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
@@ -68,36 +61,3 @@ def test_what_a_node_says_in_several_lines_reads_as_one() -> None:
     assert one_line(r'{"err":"1 error occurred:\n\t* timeout"}') == '{"err":"1 error occurred: * timeout"}'
     assert one_line(r"(log \"{\\\"err\\\":\\\"a:\\\\n\\\\tb\\\"}\")") == r"(log \"{\\\"err\\\":\\\"a: b\\\"}\")"
     assert (one_line(r"var-lib\x2detcd.mount"), one_line("")) == (r"var-lib\x2detcd.mount", "")
-
-
-@dataclass(frozen=True, slots=True)
-class Thing:
-    member_id: int
-    revision: int
-    at: datetime
-    took: timedelta
-    duration_seconds: float
-    share: float
-    severity: Severity
-    path: Path
-    notes: tuple[str, ...] = ()
-    missing: str | None = None
-
-
-def test_fields_become_what_json_can_hold() -> None:
-    """Ids are hexadecimal text, times are UTC, durations seconds; a share keeps all its digits."""
-    at = datetime(2026, 8, 20, 5, 0, 0, 123, tzinfo=UTC)
-    thing = Thing(255, 255, at, timedelta(minutes=1), 1.23456, 0.123456, Severity.INFO, Path("/a"), ("b",))
-
-    times = {"at": "2026-08-20T05:00:00Z", "took": 60.0, "duration_seconds": 1.235}
-    others = {"share": 0.123456, "severity": "info", "path": "/a", "notes": ["b"], "missing": None}
-    assert list(as_document(thing).items()) == list({"member_id": "ff", "revision": 255, **times, **others}.items())
-
-
-def test_every_row_of_the_table_names_one_class() -> None:
-    """A class that was renamed would lose its row, and its answers their keys. Those of `commands` are no answers."""
-    sources = [path for path in Path(etcd_dr.__file__).parent.rglob("*.py") if path.name != "commands.py"]
-    names = [name for path in sources for name in re.findall(r"^class (\w+)", path.read_text("utf-8"), re.MULTILINE)]
-    told = [*documents._KEYS, "Snapshot", "Digest", "SnapshotId", "Proof"]
-
-    assert {name: names.count(name) for name in told if names.count(name) != 1} == {}

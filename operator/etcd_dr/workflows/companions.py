@@ -35,11 +35,11 @@ from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.errors import ConfigError, FileUnreadable, NodeError, NodeFault, SnapshotDamaged, StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import CompanionSource, FileSink, GatheredFiles, check_new_directory, whole_file
-from etcd_dr.ports.object_store import Decoder, Encoder
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.stream import StoredAnswer, read_back
+from etcd_dr.workflows.transfer import StoredAnswer, read_back
 
 if TYPE_CHECKING:  # `snapshot save` must not load the node models unless it uses them.
     from etcd_dr.ports.control_plane import ControlPlane, Node

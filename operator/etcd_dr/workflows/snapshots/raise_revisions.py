@@ -21,22 +21,23 @@ from typing import Protocol
 from etcd_dr import boltdb
 from etcd_dr.boltdb.examination import bumped_hash_kv
 from etcd_dr.domain.changes.change_log import Moment
-from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import DATABASE, DatabaseStatus
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.recovery.source_choice import server_version
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.recovery.versions import server_version
 from etcd_dr.domain.snapshots.proof import room_needed_bytes
 from etcd_dr.domain.snapshots.raised_revisions import bump_for, highest_logged
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import FileSink, RestoreOrder, Restorer, ScratchDirectories, whole_file
-from etcd_dr.ports.object_store import Decoder
+from etcd_dr.ports.machine import FileSink, ScratchDirectories, whole_file
+from etcd_dr.ports.programs import RestoreOrder, Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment, room_for
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.snapshots.stream import fetch_snapshot
+from etcd_dr.workflows.transfer import fetch_snapshot
 
 _BLOCK_BYTES = 1 << 20
 _ALONE = ("http://localhost:2380",)

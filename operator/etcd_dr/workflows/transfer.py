@@ -26,10 +26,10 @@ from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, Proof
 from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck
 from etcd_dr.errors import ObjectExists, ObjectMissing, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder, Encoder, Write
 from etcd_dr.ports.context import Context, Phase
 from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.machine import FileSink, whole_file
-from etcd_dr.ports.object_store import Decoder, Encoder, Write
 from etcd_dr.workflows.archive import Archive
 
 BLOCK_BYTES = 1 << 20

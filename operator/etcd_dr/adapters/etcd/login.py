@@ -1,0 +1,47 @@
+"""Comparison of the configured etcd credentials with the password hashes in a database."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+
+import bcrypt
+
+from etcd_dr.adapters.connections import password_of
+from etcd_dr.adapters.member_routing import as_now
+from etcd_dr.config.connections import EtcdSection
+from etcd_dr.domain.nodes.surroundings import LoginInUse
+from etcd_dr.errors import ConfigError, MemberNotAsked
+
+_COST = 10  # Go's bcrypt.DefaultCost, the default of etcd's --bcrypt-cost
+_MOST_COST = 16  # 15 s on a slow machine
+_MOST_BYTES = 72
+_HASH = re.compile(rb"\$2[abxy]?\$(\d\d)\$[./A-Za-z0-9]{53}")
+
+
+class ConfiguredLogin:
+    """Hashes and checks the configured etcd password with bcrypt, as etcd does (auth/store.go).
+
+    Passwords are truncated to 72 bytes, because Go's bcrypt ignores the rest and Python's bcrypt rejects it. A stored
+    hash whose cost factor would take minutes to check is treated as a mismatch.
+    """
+
+    def __init__(self, section: EtcdSection) -> None:
+        self._section = section
+
+    @property
+    def in_use(self) -> LoginInUse:
+        section = self._section
+        with suppress(ConfigError, MemberNotAsked):  # reported later, when connecting to a member
+            section = as_now(section)
+        return LoginInUse(user=section.username or "", has_certificate=section.cert is not None)
+
+    def fits(self, stored: bytes) -> bool:
+        match = _HASH.fullmatch(stored)
+        return match is not None and int(match[1]) <= _MOST_COST and bcrypt.checkpw(self._password(), stored)
+
+    def hashed(self) -> bytes:
+        return bcrypt.hashpw(self._password(), bcrypt.gensalt(_COST, prefix=b"2a"))
+
+    def _password(self) -> bytes:
+        return password_of(as_now(self._section)).encode()[:_MOST_BYTES]

@@ -1,0 +1,19 @@
+"""Helpers for reading and writing the fields of Kubernetes objects."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+
+def _without_empty(document: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy without None values and empty strings, which API servers up to 1.20 treat as null."""
+    return {key: value for key, value in document.items() if value is not None and value != ""}
+
+
+def parse_time(text: object) -> datetime | None:
+    """Parse an RFC 3339 timestamp as a UTC datetime. Return None if it is missing or invalid."""
+    try:
+        return datetime.fromisoformat(text).astimezone(UTC) if isinstance(text, str) and text else None
+    except ValueError:
+        return None

@@ -1,0 +1,144 @@
+"""Finds running processes by their command line and sends signals to them."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import select
+import signal
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path, PurePath
+
+from etcd_dr.linux import pidfd_open, pidfd_send_signal
+
+Matches = Callable[[Sequence[str]], bool]
+"""A predicate that identifies a process by its command line."""
+_CMDLINE_READ_BYTES = 1 << 16
+
+
+def runs_etcd_on(data_dir: str | Path) -> Matches:
+    """Return a predicate that matches the command line of an etcd process with this data directory."""
+    return runs_etcd_with(f"data-dir={data_dir}")
+
+
+def runs_etcd_with(setting: str) -> Matches:
+    """Return a predicate that matches the command line of an etcd process with a flag given as NAME=VALUE."""
+    name, _, value = setting.partition("=")
+    joined_forms = {f"--{setting}", f"-{setting}"}
+
+    def matches(command: Sequence[str]) -> bool:
+        if PurePath(command[0]).name != "etcd":
+            return False
+        if joined_forms.intersection(command):
+            return True
+        return any(
+            flag in (f"--{name}", f"-{name}") and argument == value for flag, argument in itertools.pairwise(command)
+        )
+
+    return matches
+
+
+def command_line(pid: int) -> tuple[str, ...]:
+    """Return the arguments of a process, or an empty tuple if it has exited."""
+    try:
+        descriptor = os.open(f"/proc/{pid}/cmdline", os.O_RDONLY | os.O_CLOEXEC)
+        raw = b""
+        try:  # os.read is three times as fast as a file object, and all processes are polled repeatedly
+            while chunk := os.read(descriptor, _CMDLINE_READ_BYTES):
+                raw += chunk
+        finally:
+            os.close(descriptor)
+    except OSError:
+        return ()
+    return tuple(part.decode(errors="surrogateescape") for part in raw.split(b"\0")[:-1])
+
+
+def find_process(matches: Matches) -> FoundProcess | None:
+    """Return a handle to the first other process that matches, or None. The caller must close the handle."""
+    for pid, command in command_lines():
+        if matches(command):
+            process = FoundProcess.open(pid, matches)
+            if process is not None:
+                return process
+    return None
+
+
+def command_lines() -> Iterator[tuple[int, tuple[str, ...]]]:
+    """Yield the PID and arguments of every process except this one."""
+    own_pid = str(os.getpid())
+    for name in os.listdir("/proc"):  # noqa: PTH208 - names only
+        if name.isdigit() and name != own_pid and (command := command_line(int(name))):
+            yield int(name), command
+
+
+class FoundProcess:
+    """A handle for signaling and waiting for a process that may have been started by another program.
+
+    PIDs are reused, so a process is identified by its command line in /proc, never by a saved PID. Signals go through a
+    pidfd (pidfd_open(2), Linux 5.3) that is opened before the final check of the command line. A zombie process counts
+    as exited.
+    """
+
+    def __init__(self, pid: int, handle: int) -> None:
+        self.pid = pid
+        self._handle = handle
+
+    @classmethod
+    def open(cls, pid: int, matches: Matches) -> FoundProcess | None:
+        """Return a handle to the process, or None if it has exited or its command line no longer matches."""
+        try:
+            handle = pidfd_open(pid)
+        except OSError:
+            return None
+        command = command_line(pid)
+        if not command or not matches(command):
+            os.close(handle)
+            return None
+        return cls(pid, handle)
+
+    @property
+    def is_running(self) -> bool:
+        return not self.wait(0)
+
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal, unless the process has exited."""
+        if self._handle >= 0:
+            with contextlib.suppress(ProcessLookupError):
+                pidfd_send_signal(self._handle, number)
+
+    def wait(self, seconds: float) -> bool:
+        """Wait up to `seconds` for the process to exit, and return whether it did."""
+        if self._handle < 0:
+            return True
+        poller = select.poll()
+        poller.register(self._handle, select.POLLIN)
+        return bool(poller.poll(max(0, int(seconds * 1000))))
+
+    def end(self, *, until: float, check: Callable[[], object] = lambda: None) -> bool:
+        """Send SIGTERM, escalate to SIGKILL shortly before `until`, and return whether the process exited.
+
+        `until` is a `time.monotonic()` value. `check` is called periodically and may raise to stop waiting.
+        """
+        self.send_signal(signal.SIGCONT)  # a suspended process cannot handle SIGTERM
+        self.send_signal(signal.SIGTERM)
+        kill_margin_seconds = min(2.0, max(0.0, until - time.monotonic()) / 2)
+        while not self.wait(min(0.25, max(0.0, until - kill_margin_seconds - time.monotonic()))):
+            check()
+            if time.monotonic() >= until - kill_margin_seconds:
+                self.send_signal(signal.SIGKILL)
+                return self.wait(max(0.1, until - time.monotonic()))
+        return True
+
+    def close(self) -> None:
+        """Close the handle without stopping the process. Safe to call more than once."""
+        if self._handle >= 0:
+            os.close(self._handle)
+            self._handle = -1
+
+    def __enter__(self) -> FoundProcess:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()

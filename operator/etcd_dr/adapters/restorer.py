@@ -1,0 +1,356 @@
+"""Restores a snapshot to a member's data directory with etcdutl or etcdctl."""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import hashlib
+import json
+import os
+import secrets
+import shlex
+import shutil
+import signal
+import struct
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from threading import Event
+
+from etcd_dr.adapters.early_copies import finish_copy
+from etcd_dr.adapters.etcd_programs import choose_program
+from etcd_dr.adapters.local_files import copy_file, sync_directory, translated
+from etcd_dr.adapters.programs import Completed, run_program
+from etcd_dr.boltdb.single_pages import IN_BUCKET, MAGIC, PAGE_HEADER, VERSION, fnv1a
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.database import DATABASE
+from etcd_dr.domain.etcd_version import EtcdVersion, plain_environment, restore_tool
+from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.errors import EtcdDrError, FileUnreadable, LocalStorageFull, SnapshotDamaged, ToolFailed, UsageError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Cancellation, raise_if_cancelled
+from etcd_dr.ports.programs import EtcdProgram, EtcdPrograms, RestoreOrder, find_restore_tools
+
+_FLUSH_EVERY_SECONDS = 0.05
+_PAGE_BYTES = 4096
+_LEAF = 0x02
+_META = 0x04
+_FREELIST = 0x10
+_FREELIST_PAGE = 2
+_ROOT_PAGE = 3
+_PAGE_COUNT = 4
+_META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, root, sequence, freelist, pages, txid
+_ELEMENT = struct.Struct("<IIII")  # flags, key offset, key size, value size
+_NO_ROOM = ("no space left on device", "disk quota exceeded", "file too large")
+_TAIL_CHARACTERS = 2000
+_FREE_SPACE = "Free disk space. A restore needs space for the database, plus 64 MB for the write-ahead log."
+_SHARES_UP_TO = (3, 7)
+"""The newest etcd minor version whose restored WAL is known to be independent of the database content."""
+# Output that indicates a damaged database, from bbolt's errors.go and the panics in page.go, tx.go and freelist.go. A
+# file that is shorter than its meta page claims causes a memory fault.
+_BROKEN_FILE = (
+    "invalid database",
+    "checksum error",
+    "file size too small",
+    "assertion failed",
+    "freepages",
+    "unexpected fault address",
+    "sigbus",
+    "sigsegv",
+    "go.etcd.io/bbolt.",
+)
+
+
+class EtcdutlRestorer:
+    """Creates data directories from snapshots with etcdutl, or with etcdctl for etcd versions before 3.5.
+
+    The tool writes to a temporary sibling directory that is renamed on success, because a partial data directory would
+    make the next attempt fail with "data-dir not empty". Leftovers from a killed process are removed by the next
+    restore to the same destination. Restores to different destinations may run concurrently.
+    """
+
+    def __init__(self, programs: EtcdPrograms) -> None:
+        self._programs = programs
+
+    def version_for(self, server: EtcdVersion | None, *, must_bump: bool = False) -> EtcdVersion:
+        return self._tool(server, must_bump=must_bump).version
+
+    def restore(self, order: RestoreOrder, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
+        tool = self._tool(server, must_bump=order.bump_revision > 0)
+        _check_source(order.source)
+        prefix = f".{order.data_dir.name}.restoring-"
+        _make_way(order.data_dir, unfinished=prefix)
+        temporary_dir = order.data_dir.with_name(f"{prefix}{secrets.token_hex(4)}")
+        try:
+            if not _run_sharing(tool, order, into=temporary_dir, cancellation=cancellation):
+                for copy in order.early_copies:  # free their disk space for the restore
+                    copy.unlink(missing_ok=True)
+                with _flushed_meanwhile(temporary_dir / DATABASE, place=order.data_dir.parent):
+                    _run(tool, order, into=temporary_dir, cancellation=cancellation)
+                if not tool.version.has_etcdutl:
+                    _list_new_members(order, temporary_dir / DATABASE)
+            temporary_dir.chmod(0o700)
+            temporary_dir.rename(order.data_dir)
+            sync_directory(order.data_dir.parent)
+        except BaseException:
+            shutil.rmtree(temporary_dir, ignore_errors=True)
+            raise
+
+    def _tool(self, server: EtcdVersion | None, *, must_bump: bool) -> EtcdProgram:
+        return choose_program(
+            find_restore_tools(self._programs),
+            server,
+            name=restore_tool(server),
+            places=self._programs.places,
+            must_bump=must_bump,
+        )
+
+
+@contextlib.contextmanager
+def _flushed_meanwhile(database: Path, *, place: Path) -> Iterator[None]:
+    """Flush the database periodically in the background, so that disk writes overlap with the restore tool's work."""
+    stop = Event()
+
+    def flush() -> None:
+        while not stop.wait(_FLUSH_EVERY_SECONDS):
+            with contextlib.suppress(FileNotFoundError), database.open("rb") as file:
+                os.fdatasync(file.fileno())
+
+    with ThreadPoolExecutor(1, thread_name_prefix="flush") as pool:
+        flushing = pool.submit(flush)
+        try:
+            yield
+        finally:
+            stop.set()
+    with translated(place, next_step=_FREE_SPACE):
+        flushing.result()  # a write error reported to the flush thread may never reach the tool (fsync(2))
+
+
+def _run_sharing(tool: EtcdProgram, request: RestoreOrder, *, into: Path, cancellation: Cancellation) -> bool:
+    """Create a data directory that reuses another member's restored database. Return False if a full restore is needed.
+
+    The tool restores an empty snapshot to generate the WAL and the Raft snapshot. In etcd 3.4 to 3.7, these files
+    depend only on the member names, peer URLs and cluster token (tests/real/test_shared_restore.py).
+    """
+    if request.database is None or tool.version.minor_line > _SHARES_UP_TO:
+        return False
+    empty = into.with_name(f"{into.name}.empty")
+    parent = request.data_dir.parent
+    try:
+        with translated(parent, next_step=_FREE_SPACE):
+            empty.write_bytes(empty_snapshot())
+        _run(tool, replace(request, source=empty, bump_revision=0), into=into, cancellation=cancellation)
+    except (SnapshotDamaged, ToolFailed):
+        shutil.rmtree(into, ignore_errors=True)
+        return False
+    finally:
+        empty.unlink(missing_ok=True)
+    database = into / DATABASE
+    with translated(parent, next_step=_FREE_SPACE):
+        database.unlink()
+        check = partial(raise_if_cancelled, cancellation)
+        if _take_one(request.early_copies, database):
+            finish_copy(request.database, database, check=check)
+        else:
+            copy_file(request.database, database, check=check, may_link=request.may_link)
+        sync_directory(database.parent)
+    return True
+
+
+def _take_one(copies: Sequence[Path], destination: Path) -> bool:
+    """Move the first available copy to `destination`, and return whether one was available.
+
+    Concurrent restores of other members compete for the same copies.
+    """
+    for copy in copies:
+        with contextlib.suppress(OSError):
+            copy.rename(destination)
+            return True
+    return False
+
+
+def empty_snapshot() -> bytes:
+    """Return a snapshot of an empty database, including the trailing SHA-256 checksum.
+
+    A new bbolt file has two meta pages, a freelist and an empty leaf (db.go, init). This leaf also has an empty `meta`
+    bucket, because etcdutl writes the applied index to that bucket but, since 3.6, does not create it.
+    """
+    inline_bucket = IN_BUCKET.pack(0, 0) + PAGE_HEADER.pack(0, _LEAF, 0, 0)
+    name = b"meta"
+    root = _ELEMENT.pack(1, _ELEMENT.size, len(name), len(inline_bucket)) + name + inline_bucket
+    pages = (
+        _meta(0),
+        _meta(1),
+        PAGE_HEADER.pack(_FREELIST_PAGE, _FREELIST, 0, 0),
+        PAGE_HEADER.pack(_ROOT_PAGE, _LEAF, 1, 0) + root,
+    )
+    database = b"".join(page.ljust(_PAGE_BYTES, b"\0") for page in pages)
+    return database + hashlib.sha256(database).digest()
+
+
+def _meta(number: int) -> bytes:
+    head = _META_HEAD.pack(MAGIC, VERSION, _PAGE_BYTES, 0, _ROOT_PAGE, 0, _FREELIST_PAGE, _PAGE_COUNT, number)
+    return PAGE_HEADER.pack(number, _META, 0, 0) + head + struct.pack("<Q", fnv1a(head))
+
+
+def _list_new_members(request: RestoreOrder, database: Path) -> None:
+    """Replace the member list in a restored database with the new cluster's members, as etcdutl does (v3_snapshot.go).
+
+    etcdctl before 3.5 leaves the old members in the database. etcd 3.4 and 3.5 ignore that list, but 3.6 trusts it, and
+    3.7 counts the old members as voters (etcd-io/etcd#20967).
+    """
+    from etcd_dr.boltdb.extending import extend_database  # noqa: PLC0415 - loads numpy
+    from etcd_dr.boltdb.records import NewRecords  # noqa: PLC0415 - loads numpy
+
+    _, ids = expected_ids(request.initial_cluster, request.token)
+    members = {
+        id_text(ids[name]).encode(): json.dumps({"id": ids[name], "peerURLs": sorted(urls), "name": name}).encode()
+        for name, urls in request.initial_cluster.items()
+    }
+    with translated(request.data_dir.parent, next_step=_FREE_SPACE), NewRecords(database.parent) as no_changes:
+        extend_database(database, no_changes, buckets={b"members": members, b"members_removed": {}})
+        with database.open("rb") as file:
+            os.fsync(file.fileno())
+
+
+def _run(tool: EtcdProgram, request: RestoreOrder, *, into: Path, cancellation: Cancellation) -> None:
+    result = run_program(
+        restore_command(tool, request, data_dir=into),
+        cancellation=cancellation,
+        environ=plain_environment(os.environ),
+        joins_errors=True,
+    )
+    if result.status != 0 or not (into / DATABASE).is_file():
+        raise explain(result, order=request, tool=tool, place=str(request.data_dir.parent))
+
+
+def restore_command(tool: EtcdProgram, request: RestoreOrder, *, data_dir: Path) -> list[str]:
+    """Build the `snapshot restore` command line. Raises UsageError if member names or peer URLs are invalid."""
+    members = [(name, url) for name, urls in request.initial_cluster.items() for url in urls]
+    names = (request.name, *request.initial_cluster)
+    urls = (*request.peer_urls, *(url for _, url in members))
+    invalid = [name for name in names if not name or "," in name or "=" in name] + [url for url in urls if "," in url]
+    if invalid:
+        raise UsageError(
+            "invalid value for --initial-cluster: member names must not be empty or contain ',' or '=', and URLs "
+            "must not contain ','",
+            subject=repr(invalid[0][:80]),
+        )
+    if set(request.initial_cluster.get(request.name, ())) != set(request.peer_urls):
+        raise UsageError(
+            "the member's peer URLs do not match its entry in --initial-cluster",
+            subject=request.name,
+            context={"peer_urls": ",".join(request.peer_urls)},
+        )
+    command = [
+        str(tool.path),
+        "snapshot",
+        "restore",
+        str(request.source.absolute()),
+        f"--data-dir={data_dir}",
+        f"--name={request.name}",
+        f"--initial-advertise-peer-urls={','.join(request.peer_urls)}",
+        f"--initial-cluster={','.join(f'{name}={url}' for name, url in members)}",
+        f"--initial-cluster-token={request.token}",
+    ]
+    if request.skip_hash_check:
+        command.append("--skip-hash-check=true")
+    if request.bump_revision:
+        command += [f"--bump-revision={request.bump_revision}", "--mark-compacted=true"]
+    return command
+
+
+def explain(result: Completed, *, order: RestoreOrder, tool: EtcdProgram, place: str) -> EtcdDrError:
+    """Return the error for a failed restore into `directory`.
+
+    The tools exit with status 1 for every error and 2 for a panic, so the cause is inferred from their output. An
+    unrecognized failure becomes ToolFailed, with the tail of the output.
+    """
+    output = result.output.decode(errors="replace")
+    lowercase_output = output.lower()
+    tail = output[-_TAIL_CHARACTERS:]
+    if any(phrase in lowercase_output for phrase in _NO_ROOM):
+        return LocalStorageFull(
+            "not enough disk space for the restored data directory",
+            subject=place,
+            next_step=_FREE_SPACE,
+            context={"output": tail},
+        )
+    problem = _problem(lowercase_output, result.status)
+    if problem:
+        return SnapshotDamaged(
+            f"{tool.name} {tool.version} rejected the snapshot: {problem}",
+            subject=str(order.source),
+            next_step=hint(
+                "Inspect the snapshot file:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(str(order.source))}")
+            ),
+            context={"output": tail},
+        )
+    outcome = (
+        f"{tool.name} snapshot restore was killed by signal {-result.status}"
+        if result.status < 0
+        else f"{tool.name} snapshot restore exited with status {result.status}"
+    )
+    lines = [line.strip() for line in output.splitlines() if line.strip()]
+    return ToolFailed(
+        f"{outcome}: {lines[-1][:300] if lines else 'no output'}",
+        subject=f"{tool.path} ({tool.version})",
+        next_step="The snapshot was not modified. To see the program's output, run the command again with "
+        "--log-level debug.",
+        context={"output": tail, "status": result.status},
+    )
+
+
+def _problem(lowercase_output: str, status: int) -> str:
+    """Describe the snapshot damage that the tool's output indicates, or return an empty string if there is none."""
+    if "snapshot missing hash" in lowercase_output:  # v3_snapshot.go, copyAndVerifyDB
+        return (
+            "snapshot missing hash (no SHA-256 checksum: the file may have been truncated or copied from a data "
+            "directory)"
+        )
+    if "expected sha256" in lowercase_output:
+        return "SHA-256 checksum mismatch"
+    if any(phrase in lowercase_output for phrase in _BROKEN_FILE) or status in (-signal.SIGBUS, -signal.SIGSEGV):
+        return "the database is unreadable"
+    return ""
+
+
+def _check_source(source: Path) -> None:
+    if not source.is_file() or not os.access(source, os.R_OK):
+        raise FileUnreadable(
+            "cannot read the snapshot file",
+            subject=str(source),
+            next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(source))}")),
+        )
+
+
+def _make_way(data_dir: Path, *, unfinished: str) -> None:
+    """Delete the leftovers of interrupted restores. Raises UsageError if the data directory exists and is not empty."""
+    if not data_dir.parent.is_dir():
+        raise UsageError(
+            "the parent of the data directory does not exist or is not a directory",
+            subject=str(data_dir.parent),
+            next_step=hint(
+                "Create the directory first:", ShellCommand(f"mkdir -p {shlex.quote(str(data_dir.parent))}")
+            ),
+        )
+    for leftover in data_dir.parent.glob(f"{glob.escape(unfinished)}*"):
+        if leftover.is_dir():
+            shutil.rmtree(leftover, ignore_errors=True)
+        else:
+            leftover.unlink(missing_ok=True)
+    try:
+        data_dir.rmdir()  # succeeds only if the directory is empty
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise UsageError(
+            "the data directory already exists",
+            subject=str(data_dir),
+            next_step=hint(
+                "Rename the existing directory first:",
+                ShellCommand(shlex.join(["mv", str(data_dir), f"{data_dir}.aside"])),
+            ),
+        ) from error

@@ -1,0 +1,131 @@
+"""Access to an etcd member's WAL and Raft snapshot files through the Talos API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import closing
+
+from etcd_dr.boltdb.single_pages import PeekFailed
+from etcd_dr.domain.database import DatabasePeek
+from etcd_dr.domain.members.member_records import V2_MARKS
+from etcd_dr.domain.nodes.talos import DATABASE_FILE
+from etcd_dr.domain.write_ahead_log import written_part
+from etcd_dr.errors import EtcdError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.control_plane import TalosNode
+
+_MEMBER = DATABASE_FILE.removesuffix("/snap/db")
+_STALL_SECONDS = 10.0
+_LONGEST_MARK = max(map(len, V2_MARKS))
+
+
+class TalosMemberFiles:
+    """Reads a member's data directory through the Talos API, which requires the os:admin role.
+
+    The API cannot seek, so the database, which may be several gigabytes, must be read from a snapshot instead. WAL
+    files are searched while they are streamed, because the operator has little memory and checks all nodes at once.
+
+    `remaining_seconds` returns the time left for all operations combined.
+    """
+
+    def __init__(self, node: TalosNode, *, left: Callable[[], float], cancellation: Cancellation) -> None:
+        self._node = node
+        self._left = left
+        self._cancellation = cancellation
+        self._sizes = {"snap": self._listed("snap"), "wal": self._listed("wal")}
+        self.snapshots: Sequence[str] = [name for name in self._sizes["snap"] if name.endswith(".snap")]
+        self.logs: Sequence[str] = [name for name in self._sizes["wal"] if name.endswith(".wal")]
+
+    def database(self) -> DatabasePeek:
+        raise PeekFailed(
+            "cannot read the database: etcd is not responding, and Talos provides access only through etcd"
+        )
+
+    def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
+        with closing(self._pieces(name)) as chunks:
+            if name.endswith(".wal") and limit_bytes is None:
+                return written_part(chunks)
+            content = bytearray()
+            for chunk in chunks:
+                content += chunk
+                if limit_bytes is not None and len(content) >= limit_bytes:
+                    break
+            if limit_bytes is not None:
+                del content[limit_bytes:]
+            return bytes(content)
+
+    def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
+        offsets: dict[str, int | None] = {}
+        for name in names:
+            with closing(self._pieces(name)) as chunks:
+                offset = _last_mark(chunks)
+            if offset is not None:
+                offsets[name] = offset
+        return offsets
+
+    def _pieces(self, name: str) -> Generator[bytes]:
+        """Yield the chunks of a file, then raise EtcdError if the download was truncated.
+
+        Talos reports a failed read as a normal end of file (see `TalosNode`), so the size is checked against the
+        directory listing.
+        """
+        directory = "wal" if name.endswith(".wal") else "snap"
+        received_bytes = 0
+        path = f"{_MEMBER}/{directory}/{name}"
+        with (
+            self._node.read_stream(path, stall_deadline=_STALL_SECONDS, total_deadline=self._left()) as stream,
+            self._cancellation.on_cancel(stream.cancel),
+        ):
+            for chunk in stream:
+                received_bytes += len(chunk.blob)
+                yield chunk.blob
+        size = self._sizes[directory].get(name, 0)
+        if received_bytes < size:
+            raise EtcdError(
+                f"the download of {name} was truncated after {received_bytes} of {size} bytes",
+                subject=self._node.address,
+                next_step=hint("Try again. To check the node, run:", ShellCommand("etcd-dr doctor")),
+            )
+
+    def _listed(self, directory: str) -> Mapping[str, int]:
+        path = f"{_MEMBER}/{directory}"
+        entries = self._node.list_directory(path, deadline=self._left())
+        if entries is None:
+            raise EtcdError(
+                f"{path} does not exist",
+                subject=self._node.address,
+                next_step=hint("Check the state of etcd on this node:", ShellCommand("etcd-dr doctor")),
+            )
+        return {entry.name.rpartition("/")[2]: entry.size_bytes for entry in entries}
+
+
+def _last_mark(chunks: Iterable[bytes]) -> int | None:
+    """Return the offset of the last v2 request marker in the written part of a WAL file, or None if it has no marker.
+
+    Each record has an 8-byte header with a 7-byte length and a byte that encodes the padding (wal/encoder.go). A length
+    of zero marks the end of the written part.
+    """
+    marker_offset: int | None = None
+    buffer = b""
+    buffer_offset = 0
+    record_offset = 0
+    for chunk in chunks:
+        buffer += chunk
+        index = max(map(buffer.rfind, V2_MARKS))
+        if index >= 0:
+            marker_offset = buffer_offset + index
+
+        while record_offset + 8 <= buffer_offset + len(buffer):
+            index = record_offset - buffer_offset
+            size = int.from_bytes(buffer[index : index + 7], "little")
+            padding = buffer[index + 7]
+            if not size:
+                return marker_offset
+            record_offset += 8 + size + (padding & 7 if padding >> 7 else 0)
+
+        # Keep any header or marker that may continue in the next chunk.
+        consumed = max(0, min(record_offset - buffer_offset, len(buffer) - _LONGEST_MARK + 1))
+        buffer = buffer[consumed:]
+        buffer_offset += consumed
+    return marker_offset

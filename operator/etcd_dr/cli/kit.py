@@ -1,0 +1,181 @@
+"""The `etcd-dr kit` commands, which create and check a break-glass kit to keep outside the cluster."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+from etcd_dr import __version__, commands
+from etcd_dr.adapters.identity_files import known_keys
+from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.manual import Manual
+from etcd_dr.adapters.packed_program import find_program
+from etcd_dr.adapters.signatures import trusted_signers
+from etcd_dr.cli.cluster_access import Place, open_place
+from etcd_dr.cli.output import STYLE_OF, Page, facts, hint_block, table
+from etcd_dr.cli.process import stopped_by_signals, whoami
+from etcd_dr.cli.run import Run
+from etcd_dr.config.export import named_files, shareable_yaml
+from etcd_dr.documents.kit import CreatedKitDocument, KitCheckDocument, KitCheckReportDocument
+from etcd_dr.domain.readiness.kit import CONFIG_NAME, NODES_CHECK, KitCheck, KitFacts, KitFile, KitResult, worst
+from etcd_dr.domain.snapshots.keys import needed_keys
+from etcd_dr.errors import Cancelled, EtcdDrError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.recovery import kit_ports
+from etcd_dr.wiring.toolset import make_encoder
+from etcd_dr.workflows.readiness.kit import check_files, check_kit, make_kit
+from etcd_dr.workflows.readiness.terms import stored_changes
+from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+
+_VERDICTS = {
+    KitResult.PASSED: (0, "This kit is ready for a recovery."),
+    KitResult.WARNING: (1, "This kit is usable for a recovery, but has warnings. Review them first."),
+    KitResult.FAILED: (2, "This kit cannot be used until you fix the failed checks."),
+}
+"""The exit status and the final message for each overall result of `etcd-dr kit check`."""
+_RESULT_WORDS = {KitResult.FAILED: "FAILED", KitResult.LEFT_OUT: "skipped"}
+_CHECK_TITLES = {"log of changes": "change log"}
+"""Display names of the checks whose name in the JSON output is not the standard term."""
+
+
+def create(invocation: Run, options: commands.KitCreate) -> None:
+    program = find_program(options.archive)
+    invocation.configured_target()  # Resolve the members too, because the kit lists them.
+    with open_place(invocation) as access:
+        kit = _kit_facts(access)
+        configuration = shareable_yaml(access.target, cluster=access.cluster, signers=kit.signers)
+    if program is not None:
+        invocation.note(f"adding {program.archive.name} to the kit")
+    script = Manual.moment_script() if kit.covered_until is not None else b""
+    written = make_kit(
+        kit, configuration, options.directory.absolute(), sink=PartFiles(), program=program, script=script
+    )
+
+    document = CreatedKitDocument.of(kit, options.directory.absolute(), written)
+    rows: list[tuple[str, str]] = [
+        ("cluster", kit.cluster),
+        *(("written", str(path)) for path in written),
+        *(("required file", f"{file.path} ({file.setting})") for file in kit.files),
+        *(("required key", recipient) for recipient in kit.recipients),
+        *(("older snapshots", key.summary) for key in kit.other_keys),
+        *(("key for new snapshots", recipient) for recipient in kit.next_recipients),
+        *(("trusted signer", f"{signer.name} ({signer.key})") for signer in kit.signers),
+    ]
+
+    def page() -> Page:
+        yield facts(rows)
+        if program is None:
+            yield (
+                "The kit does not include etcd-dr itself. For machines without network access, specify a release "
+                "archive with --archive FILE."
+            )
+        yield hint_block(
+            hint(
+                "Test the kit on the machine that you would recover from:",
+                ShellCommand(f"etcd-dr kit check {shlex.quote(str(options.directory))}"),
+            )
+        )
+
+    invocation.answer(document, page)
+
+
+def _kit_facts(access: Place) -> KitFacts:
+    target = access.target
+    control_plane = access.target.control_plane
+    catalogue = read_catalogue(access.archive)
+    newest = catalogue.newest_proven
+    manifest = newest.manifest if newest else None
+    stages = manifest.stages if manifest else ()
+    if manifest is None and target.encryption.enabled:
+        stages = make_encoder(target.need_recipients(), target.compression).stages
+
+    recipients: tuple[str, ...] = ()
+    for stage in stages:
+        stage_recipients = stage.parameters.get("recipients")
+        if stage.name == "age" and isinstance(stage_recipients, tuple):
+            recipients += stage_recipients
+    next_recipients = known_keys(target.encryption).next_recipients
+    changes = stored_changes(target, catalogue, access.archive, now=access.context.clock.now())
+    return KitFacts(
+        cluster=access.cluster,
+        store_url=access.store.url(access.layout.root),
+        store_said=access.shell_url(access.layout.root),
+        made_at=access.context.clock.now(),
+        made_by=whoami(),
+        tool_version=__version__,
+        recipients=recipients,
+        is_encrypted=manifest.is_encrypted if manifest else target.encryption.enabled,
+        files=tuple(KitFile(key, str(path)) for key, path in named_files(target)),
+        server_version=manifest.source.etcd_version if manifest else None,
+        platform=manifest.source.platform if manifest else target.platform,
+        snapshot_id=manifest.id if manifest else None,
+        topology=manifest.topology if manifest else (),
+        nodes=tuple(f"{node.name} ({node.address or node.name})" for node in control_plane.nodes)
+        if control_plane
+        else (),
+        companions=tuple(file.name for file in manifest.companions.files) if manifest and manifest.companions else (),
+        other_keys=needed_keys(catalogue.snapshots, in_use=frozenset(recipients)),
+        signers=trusted_signers(target.trust, access.context.events),
+        covered_until=changes.covered_until if changes is not None else None,
+        server=target.server if target.server is not None and target.server.token_file else None,
+        next_recipients=() if next_recipients & set(recipients) else tuple(sorted(next_recipients)),
+    )
+
+
+def check(invocation: Run, options: commands.KitCheck) -> int:
+    kit = options.directory.absolute()
+    kit_invocation = Run(invocation.options.replace(config=kit / CONFIG_NAME), invocation.process, invocation.cleanup)
+    checks = list(_kit_checks(kit_invocation, kit))
+    result = worst(checks)
+    status, verdict = _VERDICTS[result]
+    if result is KitResult.WARNING and any(
+        kit_check.name == NODES_CHECK and kit_check.result is result for kit_check in checks
+    ):
+        verdict = "Node access was not checked, so this kit may not be able to recover the cluster."
+
+    def page() -> Page:
+        rows = (
+            (
+                _check_title(kit_check),
+                (_RESULT_WORDS.get(kit_check.result, kit_check.result), STYLE_OF[kit_check.result]),
+                kit_check.detail,
+            )
+            for kit_check in checks
+        )
+        yield table(("CHECK", "RESULT", "DETAIL"), rows)
+        for kit_check in checks:
+            if kit_check.next_step and kit_check.result is not KitResult.PASSED:
+                yield hint_block(kit_check.next_step, label=f"next ({_check_title(kit_check)}): ")
+        yield verdict
+
+    document = KitCheckReportDocument(
+        directory=str(kit), result=result, checks=[KitCheckDocument.of(kit_check) for kit_check in checks]
+    )
+    invocation.answer(document, page)
+    return status
+
+
+def _check_title(check: KitCheck) -> str:
+    return _CHECK_TITLES.get(check.name, check.name)
+
+
+def _kit_checks(invocation: Run, kit: Path) -> Iterator[KitCheck]:
+    try:
+        target = invocation.target(needs_nodes=True)
+    except EtcdDrError as error:
+        yield KitCheck("configuration", KitResult.FAILED, str(error), error.next_step)
+        yield from check_files(kit, ())
+    else:
+        detail = f"{kit / CONFIG_NAME} describes {target.name or 'one cluster'}"
+        yield KitCheck("configuration", KitResult.PASSED, detail)
+        yield from check_files(kit, named_files(target))
+    try:
+        with stopped_by_signals() as cancellation, open_place(invocation, invocation.context(cancellation)) as access:
+            ports = kit_ports(access.target, access.archive, invocation.environment)
+            checks = list(check_kit(kit, ports=ports))
+    except Cancelled:
+        raise
+    except EtcdDrError as error:
+        checks = [KitCheck("store", KitResult.FAILED, str(error), error.next_step)]
+    yield from checks

@@ -1,0 +1,114 @@
+"""Progress reporting on standard error: a progress bar on a terminal, and one line per phase otherwise."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING
+
+from etcd_dr.cli.output import Screen
+from etcd_dr.domain.text import duration, plain, rate, size
+
+if TYPE_CHECKING:
+    from etcd_dr.ports.context import EventSink, Level, Progress
+
+
+_PHASE_LABELS = {
+    "receiving": "receiving the snapshot",
+    "examining": "checking the database",
+    "comparing": "comparing data",
+}
+"""Progress labels for phases whose names are fixed, because metrics and JSON output use them."""
+
+
+class WaitsOnScreen:
+    """An `EventSink` that prints store retries as readable messages and forwards all other events."""
+
+    def __init__(self, events: EventSink, screen: Screen) -> None:
+        self._events = events
+        self._screen = screen
+
+    def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
+        if event == "store.waits":
+            retry_text = f"retrying in {fields['again_in_seconds']} s"
+            self._screen.line(plain(f"waiting for {fields['store']}: {fields['reason']}; {retry_text}"))
+        else:
+            self._events.emit(event, level=level, **fields)
+
+
+def progress_on(screen: Screen, *, monotonic: Callable[[], float], is_quiet: bool) -> Progress:
+    """Return the progress reporter that suits the screen."""
+    if is_quiet:
+        return NoProgress()
+    return ProgressBar(screen) if screen.can_redraw else ProgressLines(screen, monotonic=monotonic)
+
+
+class NoProgress:
+    """A progress reporter that prints nothing."""
+
+    def begin(self, phase: str, *, total_bytes: int | None) -> None: ...
+
+    def advance(self, count_bytes: int) -> None: ...
+
+    def finish(self) -> None: ...
+
+
+class ProgressLines:
+    """Prints one line for each completed phase, such as `reading: 1.3 GB in 5.2s, 250 MB/s`."""
+
+    def __init__(self, screen: Screen, *, monotonic: Callable[[], float]) -> None:
+        self._screen = screen
+        self._monotonic = monotonic
+        self._phase = ""
+        self._begun = 0.0
+        self._done_bytes = 0
+
+    def begin(self, phase: str, *, total_bytes: int | None) -> None:  # noqa: ARG002 - required by the Progress protocol
+        self._phase = phase
+        self._begun = self._monotonic()
+        self._done_bytes = 0
+
+    def advance(self, count_bytes: int) -> None:
+        self._done_bytes += count_bytes
+
+    def finish(self) -> None:
+        seconds = self._monotonic() - self._begun
+        details = [duration(timedelta(seconds=seconds))]
+        if self._done_bytes:
+            details = [f"{size(self._done_bytes)} in {details[0]}", rate(self._done_bytes, seconds)]
+        self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, details))}")
+
+
+class ProgressBar:
+    """A temporary progress bar that shows the current phase, bytes transferred, rate and remaining time."""
+
+    def __init__(self, screen: Screen) -> None:
+        # rich is slow to import, and is needed only on a terminal.
+        from rich import progress
+        from rich.console import Console
+
+        self._bar: progress.Progress | None = None
+        self._columns = (
+            progress.TextColumn("{task.description}"),
+            progress.BarColumn(bar_width=20),
+            progress.DownloadColumn(),
+            progress.TransferSpeedColumn(),
+            progress.TimeRemainingColumn(compact=True),
+        )
+        console = Console(file=screen.stream, highlight=False, markup=False, emoji=False)
+        self._make = partial(progress.Progress, console=console, transient=True, refresh_per_second=5)
+
+    def begin(self, phase: str, *, total_bytes: int | None) -> None:
+        self._bar = self._make(*self._columns)
+        self._task = self._bar.add_task(_PHASE_LABELS.get(phase, phase), total=total_bytes)
+        self._bar.start()
+
+    def advance(self, count_bytes: int) -> None:
+        if self._bar is not None:
+            self._bar.advance(self._task, count_bytes)
+
+    def finish(self) -> None:
+        if self._bar is not None:
+            self._bar.stop()
+            self._bar = None

@@ -1,0 +1,201 @@
+"""The `etcd-dr request` commands, which request a snapshot or a drill from the operator through Kubernetes."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+from etcd_dr.cli.output import Page, facts
+from etcd_dr.cli.process import home_directory
+from etcd_dr.cli.run import Run
+from etcd_dr.commands import RequestDrill, RequestSnapshot
+from etcd_dr.config.model import NAMESPACE_PATTERN
+from etcd_dr.documents.operator import OperatorRequestDocument
+from etcd_dr.domain.operator.requests import DrillAnswer, Request, RequestKind, RequestOrder, RequestPhase
+from etcd_dr.errors import Busy, HistoryExpired, ProofFailed, RequestFailed, ResourceMissing, UsageError
+from etcd_dr.hints import ShellCommand, hint, hint_parts
+from etcd_dr.ports.context import Clock
+from etcd_dr.ports.operator import RequestApi
+from etcd_dr.wiring import open_request_api
+
+_WATCH_SECONDS = 30
+
+
+def snapshot(invocation: Run, options: RequestSnapshot) -> int:
+    spec = RequestOrder(
+        RequestKind.SNAPSHOT, _cluster(invocation), options.resource.name, note=options.note, wants_pin=options.pin
+    )
+    return _ask(invocation, spec, options)
+
+
+def drill(invocation: Run, options: RequestDrill) -> int:
+    spec = RequestOrder(RequestKind.DRILL, _cluster(invocation), options.resource.name, selector=options.snapshot)
+    return _ask(invocation, spec, options)
+
+
+def _cluster(invocation: Run) -> str:
+    """Return the cluster name from the options or the environment, or else the only configured cluster."""
+    name = invocation.options.cluster or invocation.environment.get("ETCD_DR_CLUSTER")
+    if name:
+        return name
+    config = invocation.config()
+    names = [cluster.name for cluster in config.clusters] if config is not None else []
+    if len(names) != 1:
+        raise UsageError(
+            "no cluster was specified",
+            subject="--cluster",
+            next_step="Add --cluster NAME, using the cluster name from the operator's configuration.",
+        )
+    return names[0]
+
+
+def _ask(invocation: Run, order: RequestOrder, options: RequestSnapshot | RequestDrill) -> int:
+    """Create a request resource, optionally wait for it to finish, and print its status.
+
+    Raises RequestFailed if the operator reports a failure.
+    """
+    kubeconfig = options.resource.kubeconfig
+    kube_context = options.resource.kube_context
+    namespace = options.resource.namespace
+    timeout = options.timeout if options.resource.wait else 0.0
+    if namespace is not None and not re.match(NAMESPACE_PATTERN, namespace):
+        raise UsageError(f"{namespace!r} is not a valid namespace name", subject="--namespace")
+    if explicit_path := kubeconfig or invocation.environment.get("KUBECONFIG"):
+        file = Path(explicit_path)
+    else:
+        file = home_directory(instead="Specify a kubeconfig file with --kubeconfig FILE.") / ".kube" / "config"
+    context = invocation.context()
+    with closing(
+        open_request_api(
+            context, holder="etcd-dr request", kubeconfig=file, kube_context=kube_context, namespace=namespace
+        )
+    ) as api:
+        created = api.create(order)
+        invocation.note(f"created {created.kind} {created.name}")
+        latest = await_request(
+            created,
+            api=api,
+            clock=context.clock,
+            seconds=timeout,
+            on_change=lambda request: invocation.note(
+                f"{request.name}: {request.phase.value if request.phase else 'waiting for an operator'}"
+            ),
+        )
+    document = OperatorRequestDocument.of(latest)
+    invocation.answer(document, lambda: _table(document))
+
+    kubectl = ["kubectl"]
+    for flag, value in (("--kubeconfig", kubeconfig), ("--context", kube_context), ("--namespace", namespace)):
+        if value:
+            kubectl += [flag, value]
+    return _status(latest, waited=timeout > 0, kubectl=shlex.join(kubectl))
+
+
+def await_request(
+    request: Request, *, api: RequestApi, clock: Clock, seconds: float, on_change: Callable[[Request], object]
+) -> Request:
+    """Wait for up to `seconds` for the request to finish, and return its latest state.
+
+    `on_change` is called for each update. Raises ResourceMissing if the request is deleted, and KubernetesError if an
+    API call fails.
+    """
+    deadline = clock.monotonic() + seconds
+    while not _is_answered(request) and (remaining := deadline - clock.monotonic()) > 0:
+        try:
+            request = _watch(
+                request, api=api, seconds=max(1, min(_WATCH_SECONDS, round(remaining))), on_change=on_change
+            )
+        except HistoryExpired:
+            current = api.get(request)
+            if current.uid != request.uid:
+                raise _gone(request) from None
+            request = current
+    return request
+
+
+def _watch(request: Request, *, api: RequestApi, seconds: int, on_change: Callable[[Request], object]) -> Request:
+    with api.watch(request.kind, since=request.version, seconds=seconds) as watch:
+        for change in watch.changes:
+            if change.request is None or change.request.uid != request.uid:
+                continue
+            if change.is_deleted:
+                raise _gone(request)
+            request = change.request
+            on_change(request)
+            if _is_answered(request):
+                break
+    return request
+
+
+def _is_answered(request: Request) -> bool:
+    return request.phase is not None and request.phase.is_final
+
+
+def _gone(request: Request) -> ResourceMissing:
+    return ResourceMissing(
+        "the request was deleted before it finished",
+        subject=f"{request.kind} {request.name}",
+        next_step=hint(
+            "If the request had already started, the operator will still complete it and save the result in the "
+            "store. To check for the result, run:",
+            ShellCommand("etcd-dr snapshot list"),
+        ),
+    )
+
+
+def _status(request: Request, *, waited: bool, kubectl: str) -> int:
+    """Return the exit status for a request, or raise an error if the request failed or timed out.
+
+    `kubectl` is the command prefix for hints, including the flags that select the cluster and namespace.
+    """
+    if request.failure is not None:
+        raise RequestFailed(
+            request.failure.message,
+            subject=f"{request.kind} {request.name}",
+            next_step=for_the_pod(request.failure.next_step, request, kubectl),
+            context={"code": request.failure.code, "phase": request.phase.value if request.phase else ""},
+        )
+    if request.phase is not RequestPhase.COMPLETED:
+        if waited:
+            raise Busy(
+                "timed out waiting for the request to finish",
+                subject=f"{request.kind} {request.name}",
+                next_step=hint(
+                    f"Check that the operator watches namespace {request.namespace}. If the operator runs in another "
+                    "namespace, specify that namespace with --namespace. To see the status of the request, run:",
+                    ShellCommand(f"{kubectl} describe {request.kind.value.lower()} {request.name}"),
+                ),
+            )
+        return 0
+
+    result = request.answer
+    if isinstance(result, DrillAnswer):
+        passed = result.result == "passed"
+    else:
+        passed = result is not None and result.proven not in ("no", "damaged")
+    return 0 if passed else ProofFailed.exit_status
+
+
+def for_the_pod(next_step: str, request: Request, kubectl: str) -> str:
+    """Return the operator's hint with each etcd-dr command wrapped in `kubectl exec`.
+
+    The operator's pod has access to the members, the store and the keys.
+    """
+    pod = request.claimed_by.partition("_")[0]
+    parts = hint_parts(next_step)
+    for index, part in enumerate(parts):
+        if pod and isinstance(part, ShellCommand) and part.text.startswith("etcd-dr "):
+            parts[index] = ShellCommand(f"{kubectl} exec {pod} -- {part.text}")
+    return hint(*parts)
+
+
+def _table(document: OperatorRequestDocument) -> Page:
+    """Yield the scalar fields of a request and its result as a single table."""
+    rows = document.to_dict()
+    if result := document.snapshot or document.drill:
+        rows |= result.to_dict()
+    scalars = {key: value for key, value in rows.items() if key not in ("snapshot", "drill", "checks")}
+    yield facts((key.replace("_", " "), value) for key, value in scalars.items() if value is not None)

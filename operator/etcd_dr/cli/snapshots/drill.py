@@ -1,0 +1,200 @@
+"""The `etcd-dr drill` commands, which test a recovery on a temporary etcd member and list earlier drills."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from etcd_dr.cli.cluster_access import open_place
+from etcd_dr.cli.output import Cell, Page, Table, Word, hint_block, table
+from etcd_dr.cli.process import stopped_by_signals
+from etcd_dr.cli.run import Run
+from etcd_dr.cli.snapshots.formatting import closed_page, result_word
+from etcd_dr.cli.snapshots.selection import choose_moment, only_trusted, parse_choice, usable_catalogue
+from etcd_dr.commands import DrillRun
+from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
+from etcd_dr.documents.snapshots import SnapshotDocument
+from etcd_dr.documents.verification import DrillCheckDocument, DrillListDocument, DrillRunDocument, ListedDrillDocument
+from etcd_dr.domain.changes.choosing import MomentToDrill
+from etcd_dr.domain.nodes.surroundings import Difference
+from etcd_dr.domain.snapshots.proof import RECOVERY_PHASES, DrilledMoment, DrillRecord, Proof, ProofResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import count, duration
+from etcd_dr.domain.text import moment as moment_words
+from etcd_dr.domain.timestamps import time_document
+from etcd_dr.errors import Busy, ProofFailed
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.recovery import find_differences
+from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+
+if TYPE_CHECKING:
+    from etcd_dr.workflows.snapshots.drill import DrillOutcome
+
+
+CHECKED: dict[bool | None, Word] = {True: ("passed", "good"), False: ("FAILED", "bad"), None: ("skipped", "doubtful")}
+"""The table cell for each result of a check against a temporary etcd member."""
+SLOWER_THAN_OBJECTIVE = 2
+"""The exit status of a drill that passed but exceeded the recovery time objective."""
+Drill = tuple[Snapshot, Proof]
+"""A snapshot and the result of its drill."""
+
+
+def run_drill(invocation: Run, options: DrillRun) -> int:
+    from etcd_dr.workflows.snapshots.drill import drill_restore  # Loads numpy.
+
+    selector = parse_choice(options.meant, default=only_trusted(options.trust_unsigned, instead_of="latest-verified"))
+    with stopped_by_signals() as cancellation, open_place(invocation, invocation.context(cancellation)) as access:
+        target = access.target
+        ports = ConfiguredToolset(
+            target, access.context, access.archive, environ=invocation.environment
+        ).with_identities()
+        catalogue = usable_catalogue(access, options.trust_unsigned)
+        selected = choose_moment(invocation, access, catalogue, selector)
+        drill_point = None
+        if selected.segments:
+            drill_point = MomentToDrill.of(selected, read_change_log(access.archive), catalogue)
+        outcome = drill_restore(
+            selected.snapshot,
+            ports=ports,
+            settings=target.drill,
+            objective=target.objectives.rto,
+            moment=drill_point,
+            record=options.record,
+        )
+        differences = find_differences(outcome.snapshot, target, access.archive)
+    record = outcome.record
+    verdict = "inconclusive: a comparison could not be performed"
+    status = Busy.exit_status
+    if outcome.is_restorable:
+        verdict = f"restorable: restored with {record.restored_with}, started with etcd {record.started_with}"
+        status = SLOWER_THAN_OBJECTIVE if record.meets_objective is False else 0
+    elif outcome.proof.result is ProofResult.FAILED:
+        verdict = hint("NOT RESTORABLE. Choose another snapshot:", ShellCommand("etcd-dr snapshot list"))
+        status = ProofFailed.exit_status
+    if outcome.failed_moment is not None:
+        status = ProofFailed.exit_status
+
+    def page() -> Page:
+        snapshot = outcome.snapshot
+        elapsed = duration(timedelta(seconds=outcome.duration_seconds))
+        yield f"drill finished in {elapsed} (snapshot {snapshot.id}, cluster {snapshot.summary.cluster})"
+        yield table(
+            ("CHECK", "RESULT", "DETAIL"),
+            ((check.name, CHECKED[check.passed], check.detail) for check in outcome.checks),
+        )
+        yield ["", table(("PHASE", "SECONDS", ""), _phase_rows(record))]
+        yield _rto_words(record)
+        yield hint_block(invocation.paste.completed(verdict), label="")
+        if record.moment is not None:
+            yield _moment_words(record.moment)
+        for difference in difference_lines(differences):
+            yield hint_block(invocation.paste.completed(difference), label="- ")
+        yield from closed_page(invocation, outcome.key_files)
+        if outcome.not_recorded:
+            yield f"failed to record the result in the store: {outcome.not_recorded}. Use --no-record to skip this step"
+
+    invocation.answer(lambda: _drill_run_document(outcome, differences), page)
+    return status
+
+
+def _drill_run_document(outcome: DrillOutcome, differences: Iterable[Difference]) -> DrillRunDocument:
+    return DrillRunDocument(
+        snapshot=SnapshotDocument.of(outcome.snapshot),
+        is_restorable=outcome.is_restorable,
+        meets_objective=outcome.record.meets_objective,
+        checks=tuple(map(DrillCheckDocument.of, outcome.checks)),
+        proof=VerificationDocument.of(outcome.proof),
+        not_recorded=outcome.not_recorded,
+        duration_seconds=outcome.duration_seconds,
+        key_files=tuple(map(KeyFileCheckDocument.of, outcome.key_files)),
+        differences=tuple(map(EnvironmentDifferenceDocument.of, differences)),
+    )
+
+
+def difference_lines(differences: Iterable[Difference]) -> Iterator[str]:
+    """Yield a hint for each difference, with the steps to take before and after the recovery."""
+    for difference in differences:
+        before = f"Before the recovery: {difference.before}" if difference.before else None
+        after = f"After the recovery: {difference.after}" if difference.after else None
+        yield hint(difference.summary, before, after)
+
+
+def _phase_rows(record: DrillRecord) -> Iterator[tuple[Cell, ...]]:
+    """Yield each phase's name and duration, and mark the phases that a real recovery does not need."""
+    for name, seconds in record.phases.items():
+        yield name, f"{seconds:.1f}", "" if name in RECOVERY_PHASES else "drill only"
+
+
+def _moment_words(restore_point: DrilledMoment) -> str:
+    labels = {
+        ProofResult.PASSED: "restorable",
+        ProofResult.FAILED: "NOT RESTORABLE (only the base snapshot is restorable)",
+        ProofResult.INCONCLUSIVE: "inconclusive",
+    }
+    description = (
+        f"recovery to revision {restore_point.revision} ({count(restore_point.changes, 'change')} after the snapshot)"
+    )
+    if not restore_point.revision and restore_point.at is not None:
+        # The change log could not be read up to the specified time, so the revision is unknown.
+        description = f"recovery to {moment_words(restore_point.at)}"
+    return f"{description}: {labels[restore_point.result]}: {restore_point.detail}"
+
+
+def _rto_words(record: DrillRecord) -> str:
+    if record.rto_seconds is None:
+        return "RTO: not measured, because some phases were skipped"
+    measured = (
+        f"RTO: {record.rto_seconds:.1f} s from download to a running etcd, excluding manual steps and work on the nodes"
+    )
+    if record.objective_seconds is None:
+        return measured
+    comparison = "within" if record.meets_objective else "SLOWER than"
+    return f"{measured} ({comparison} the objective of {record.objective_seconds:.0f} s)"
+
+
+def list_drills(invocation: Run) -> None:
+    with open_place(invocation) as access:
+        catalogue = read_catalogue(access.archive)
+    drills = catalogue.drills
+
+    def page() -> Page:
+        if drills:
+            yield drill_table(drills)
+        else:
+            yield hint_block(
+                invocation.paste.completed(
+                    hint(
+                        f"no drill has been run for cluster {catalogue.cluster} yet. To run a drill on the newest "
+                        "snapshot:",
+                        ShellCommand("etcd-dr drill run"),
+                    )
+                ),
+                label="",
+            )
+
+    def document() -> DrillListDocument:
+        listed = tuple(ListedDrillDocument.of(snapshot, verification) for snapshot, verification in drills)
+        return DrillListDocument(cluster=catalogue.cluster, drills=listed)
+
+    invocation.answer(document, page)
+
+
+def drill_table(drills: Sequence[Drill]) -> Table:
+    """Return a table of drills. To save space, details appear only for drills that did not pass."""
+    headings = ("DRILLED", "SNAPSHOT", "RESULT", "RTO", "DETAIL")
+    column_count = 4 if all(verification.passed for _, verification in drills) else 5
+    return table(headings[:column_count], (_drill_row(*drill)[:column_count] for drill in drills))
+
+
+def _drill_row(snapshot: Snapshot, verification: Proof) -> tuple[Cell, ...]:
+    rto = verification.drill.rto_seconds if verification.drill is not None else None
+    return (
+        time_document(verification.at),
+        str(snapshot.id),
+        result_word(verification.result),
+        "" if rto is None else f"{rto:.1f} s",
+        "" if verification.passed else verification.detail,
+    )

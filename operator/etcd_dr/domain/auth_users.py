@@ -1,0 +1,72 @@
+"""The etcd users in a database.
+
+A manifest records only user names and the result of a login test. Passwords and their hashes never appear in manifests
+or messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from etcd_dr.domain.protobuf import encoded_field, message_of
+from etcd_dr.domain.records import StoredRecord
+
+HASH_BYTES = 60
+"""The size of a bcrypt hash. Because the size is fixed, a hash can be replaced without moving any pages."""
+MAX_NAMES = 20
+"""The maximum number of user names in a manifest. etcd may have thousands of users."""
+# Field numbers of authpb.User (api/authpb/auth.proto).
+_NAME = 1
+_PASSWORD = 2
+
+
+class LoginResult(StrEnum):
+    """The result of checking a user name and password against the users in a snapshot."""
+
+    FITS = "fits"
+    CHANGED = "changed"
+    NO_USER = "no-user"
+    NO_PASSWORD = "no-password"  # noqa: S105 - not a password
+
+
+class KnownUsers(StoredRecord):
+    """The users of a database with authentication enabled, and the result of testing the configured login."""
+
+    names: tuple[str, ...]
+    """Up to 20 users that have a password, in sorted order."""
+    count: int
+    """The number of users that have a password."""
+    login: str = ""
+    """The user whose login was tested, or empty if no login was tested."""
+    result: str = ""
+    """The result of the login test: `fits`, `changed`, `no-user` or `no-password`."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoredUser:
+    """A user in etcd's `authUsers` bucket.
+
+    `password_hash` is empty if the user has no password. Otherwise, `offset` is the byte offset of the hash.
+    """
+
+    name: str
+    password: bytes = field(repr=False)
+    offset: int
+
+
+def read_user(value: bytes, offset: int) -> StoredUser:
+    """Parse the user record that starts at byte `offset`. Raises MalformedProtobuf if the record is invalid."""
+    byte_fields = message_of(value).texts
+    password_hash = byte_fields.get(_PASSWORD, b"")
+    if len(password_hash) != HASH_BYTES:  # Not a bcrypt hash, so no password can match it.
+        password_hash = b""
+    hash_offset = value.index(encoded_field(_PASSWORD, password_hash)) + 2 if password_hash else 0
+    return StoredUser(byte_fields.get(_NAME, b"").decode(errors="replace"), password_hash, offset + hash_offset)
+
+
+def known_users(users: Sequence[StoredUser], *, login: str = "", result: LoginResult | None = None) -> KnownUsers:
+    """Summarize the users for a manifest, without their password hashes."""
+    names = sorted(user.name for user in users if user.password)
+    return KnownUsers(names=tuple(names[:MAX_NAMES]), count=len(names), login=login, result=result or "")

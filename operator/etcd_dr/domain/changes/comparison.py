@@ -1,0 +1,172 @@
+"""Verifies the change log by comparing fingerprints of its records with the records of a snapshot."""
+
+from __future__ import annotations
+
+import mmap
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from numpy.typing import NDArray
+
+from etcd_dr.domain.changes.payload import Ints, Words, cut
+
+Flags = NDArray[np.bool_]
+StoredRecords = tuple[Words, Words, Ints]
+"""A sorted batch of snapshot records, as three arrays.
+
+They contain the main revisions, the sub-revisions as `2 * sub + is_deletion`, and the `hash` of each record.
+"""
+PLACE = 0
+KEY = 1
+RECORD = 2
+_SUB_BITS = 39
+"""The number of low bits of a position that contain the sub-revision and the deletion flag.
+
+The high bits contain the main revision, relative to the start of the block.
+"""
+_KEYS_AT_ONCE = 1 << 20
+_MOST_NAMED = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    """Fingerprints of the logged records in a range of complete revisions.
+
+    Each row contains a record's position, the hash of its key and the hash of its bytes. A comparison therefore needs
+    neither the records nor a decryption key. Python's `hash` is a 64-bit SipHash with a per-process secret, so
+    collisions have a probability of 2^-64 and cannot be crafted by a client of the cluster.
+    """
+
+    first: int
+    last: int
+    rows: Ints
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    @classmethod
+    def of(cls, payload: bytes, first_revision: int) -> Block:
+        """Compute the fingerprints of a segment payload. Raises Malformed if the payload is invalid."""
+        changes = cut(payload, first_revision)
+        rows = np.empty((len(changes), 3), dtype=np.int64)
+        rows[:, PLACE] = (changes.main - np.uint64(first_revision)) << np.uint64(_SUB_BITS) | changes.marked_sub
+        for column, hashed in ((KEY, changes.keys), (RECORD, changes.records)):
+            rows[:, column] = np.fromiter(map(hash, hashed), dtype=np.int64, count=len(changes))
+        return cls(first_revision, changes.next_revision - 1, rows)
+
+    def mapped(self, memory: mmap.mmap) -> Block:
+        """Return an equivalent block backed by `memory`, which must already contain the rows."""
+        return Block(self.first, self.last, np.frombuffer(memory, dtype=np.int64).reshape(-1, 3))
+
+
+def joined(blocks: Sequence[Block]) -> Block:
+    """Merge adjacent blocks into one."""
+    first = blocks[0].first
+    rows = np.concatenate([block.rows for block in blocks])
+    offsets = np.repeat([block.first - first for block in blocks], [len(block) for block in blocks])
+    rows[:, PLACE] += offsets << _SUB_BITS
+    return Block(first, blocks[-1].last, rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The result of comparing the change log with a snapshot.
+
+    `differences` describes the first few mismatches. `is_complete` is true if records missing from the snapshot were
+    also checked, which is impossible if the cluster was compacted beyond the end of the log.
+    """
+
+    records: int
+    differences: tuple[str, ...]
+    is_whole: bool
+
+
+def compare(
+    blocks: Sequence[Block], stored: Iterable[StoredRecords], *, after: int, up_to: int, compact_revision: int
+) -> Comparison:
+    """Compare the log with a snapshot's records in the revision range (`after`, `up_to`], which the log must cover.
+
+    They match if both conditions hold (tested with etcd 3.4.23, 3.5.16 and 3.5.30):
+
+    - Every record in the snapshot is in the log, byte for byte.
+    - Every logged record that the snapshot lacks was compacted. Such a record is at or below the compact revision, and
+      is either a deletion or was superseded by that revision.
+    """
+    present_by_block = [np.zeros(len(block), dtype=np.bool_) for block in blocks]
+    differences: list[str] = []
+    count = 0
+    for records in stored:
+        main = records[0]
+        count += len(main)
+        matched = np.zeros(len(main), dtype=np.bool_)
+        for block, present in zip(blocks, present_by_block, strict=True):
+            start, end = np.searchsorted(main, np.array([block.first, block.last + 1], dtype=np.uint64))
+            if start < end:
+                matched[start:end] = _look_up(block, present, records, slice(int(start), int(end)))
+        mismatches = np.flatnonzero(~matched)
+        if len(mismatches):
+            differences += _named(main[mismatches], "record mismatch between the snapshot and the change log")
+    is_complete = compact_revision <= up_to
+    if is_complete:
+        missing = _unexplained(blocks, present_by_block, after=after, up_to=up_to, compact_revision=compact_revision)
+        differences += _named(missing, "the snapshot is missing an uncompacted record from the change log")
+    return Comparison(count, tuple(differences[:_MOST_NAMED]), is_complete)
+
+
+def _look_up(block: Block, present: Flags, records: StoredRecords, part: slice) -> Flags:
+    """Return whether the block has an identical copy of each record. Set `present` for every position that exists."""
+    main, marked_sub, digests = (column[part] for column in records)
+    positions = (main - np.uint64(block.first)) << np.uint64(_SUB_BITS) | marked_sub
+    wanted = positions.astype(np.int64)
+    at = np.minimum(np.searchsorted(block.rows[:, PLACE], wanted), len(block) - 1)
+    exists = block.rows[at, PLACE] == wanted
+    present[at[exists]] = True
+    same: Flags = exists & (block.rows[at, RECORD] == digests)
+    return same
+
+
+def _unexplained(
+    blocks: Sequence[Block], present_by_block: Sequence[Flags], *, after: int, up_to: int, compact_revision: int
+) -> Ints:
+    """Return the revisions of logged records that are missing from the snapshot but were not compacted."""
+    mismatches: list[Ints] = []
+    # The revisions, key hashes and missing flags of the records up to the compact revision.
+    compacted: list[tuple[Ints, Ints, Flags]] = []
+    for block, present in zip(blocks, present_by_block, strict=True):
+        revisions = block.first + (block.rows[:, PLACE] >> _SUB_BITS)
+        is_missing = ~present & (revisions > after) & (revisions <= up_to)
+        is_uncompacted = revisions > compact_revision
+        mismatches.append(revisions[is_missing & is_uncompacted])
+        is_deletion = (block.rows[:, PLACE] & 1).astype(np.bool_)
+        if not is_uncompacted.all():
+            before = ~is_uncompacted
+            compacted.append((revisions[before], block.rows[before, KEY], (is_missing & ~is_deletion)[before]))
+    if any(missing.any() for _, _, missing in compacted):
+        mismatches += _not_superseded(compacted)
+    return np.concatenate(mismatches) if mismatches else np.zeros(0, dtype=np.int64)
+
+
+def _not_superseded(records: Sequence[tuple[Ints, Ints, Flags]]) -> list[Ints]:
+    """Return the revisions of missing records that are the latest version of their key.
+
+    Keys are processed in partitions to limit memory use.
+    """
+    parts = 1 + sum(len(keys) for _, keys, _ in records) // _KEYS_AT_ONCE
+    mismatches = []
+    for part in range(parts):
+        masks = [keys % parts == part for _, keys, _ in records]
+        keys = np.concatenate([keys[rows] for (_, keys, _), rows in zip(records, masks, strict=True)])
+        _, from_the_end = np.unique(keys[::-1], return_index=True)
+        is_last = np.zeros(len(keys), dtype=np.bool_)
+        is_last[len(keys) - 1 - from_the_end] = True
+        missing = np.concatenate([missing[rows] for (_, _, missing), rows in zip(records, masks, strict=True)])
+        revisions = np.concatenate([at[rows] for (at, _, _), rows in zip(records, masks, strict=True)])
+        mismatches.append(revisions[is_last & missing])
+    return mismatches
+
+
+def _named(revisions: NDArray[np.uint64] | Ints, problem: str) -> list[str]:
+    listed = sorted(set(revisions[:1000].tolist()))
+    more = f" and {len(revisions) - 1} more" if len(revisions) > 1 else ""
+    return [f"{problem} (revision {listed[0]}{more})"] if listed else []

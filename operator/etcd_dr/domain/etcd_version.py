@@ -1,0 +1,134 @@
+"""The features and known bugs of etcd releases, and the choice of compatible etcd binaries."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+LEFT_BY_34 = (
+    "etcdctl 3.4 does not remove the old members from the restored database. Before you upgrade to etcd 3.6, start "
+    "each member once with etcd 3.5.26 or a later 3.5 release"
+)
+"""A warning for manual restores. When etcd-dr restores, it rewrites the member list (adapters/etcd_programs.py)."""
+_VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?:[-+].*)?", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class EtcdVersion:
+    """An etcd release number. A pre-release is treated as the final release."""
+
+    major: int
+    minor: int
+    patch: int
+
+    def __str__(self) -> str:
+        return f"{self.major}.{self.minor}.{self.patch}"
+
+    @classmethod
+    def parse(cls, text: str) -> EtcdVersion | None:
+        """Parse a version string such as `3.5.21`, or return None if it is invalid."""
+        match = _VERSION.fullmatch(text.strip())
+        return cls(*map(int, match.groups())) if match else None
+
+    @property
+    def learner_serves_snapshots(self) -> bool:
+        """Whether learners serve the Snapshot RPC, which they do since 3.5.0 and 3.4.28 (etcd #12890)."""
+        return self >= EtcdVersion(3, 5, 0) or self._is_in_line(4, since=28)
+
+    @property
+    def may_send_another_file(self) -> bool:
+        """Whether a snapshot can be corrupt if the database file is replaced while the snapshot is taken.
+
+        bbolt before 1.3.12 and 1.4.3 reopens the file by path (Tx.WriteTo), so it may send pages of the new file. The
+        checksum does not reveal this, because it covers the bytes that were sent. etcd 3.4.38, 3.5.23 and 3.6.5 have
+        the fix.
+        """
+        if self.major != 3 or self.minor > 6:
+            return False
+        first_fixed = {4: 38, 5: 23, 6: 5}.get(self.minor)
+        return first_fixed is None or self.patch < first_fixed
+
+    @property
+    def minor_line(self) -> tuple[int, int]:
+        """The major and minor version. Servers and tools with the same minor version have compatible files."""
+        return (self.major, self.minor)
+
+    @property
+    def can_bump(self) -> bool:
+        """Whether `snapshot restore` supports --bump-revision and --mark-compacted (etcd #16029)."""
+        return self >= EtcdVersion(3, 6, 0) or self._is_in_line(4, since=27) or self._is_in_line(5, since=10)
+
+    @property
+    def clears_member_list(self) -> bool:
+        """Whether a member repairs the member list in its database at startup (etcd #20967)."""
+        return self._is_in_line(5, since=26)
+
+    @property
+    def may_lose_events(self) -> bool:
+        """Whether a watch on all keys can miss events without reporting an error.
+
+        This can happen after a compaction (etcd #17529), at the compaction revision (#19179), and after the member
+        receives a snapshot from the leader (#15271).
+        """
+        return self < EtcdVersion(3, 6, 0) and not (self._is_in_line(4, since=36) or self._is_in_line(5, since=18))
+
+    @property
+    def has_etcdutl(self) -> bool:
+        """Whether the release includes `etcdutl`. Earlier releases restore snapshots with `etcdctl`."""
+        return self >= EtcdVersion(3, 5, 0)
+
+    def _is_in_line(self, minor: int, *, since: int) -> bool:
+        return (self.major, self.minor) == (3, minor) and self.patch >= since
+
+
+def choose_version(
+    available: Sequence[EtcdVersion], server: EtcdVersion | None, *, must_bump: bool = False
+) -> EtcdVersion | None:
+    """Return the newest available version with the same minor version as `server`, or None if there is no match.
+
+    The minor versions must match, because an older tool may not understand newer records, and a newer server needs data
+    that older files lack (etcd #13070). If `server` is None, any version matches. `must_bump` excludes versions that
+    cannot bump the revision.
+    """
+    compatible = [
+        version
+        for version in available
+        if (server is None or version.minor_line == server.minor_line) and (version.can_bump or not must_bump)
+    ]
+    return max(compatible, default=None)
+
+
+def plain_environment(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment without the variables that etcd's programs read as flags, such as `ETCD_NAME`."""
+    filtered = {
+        name: value for name, value in environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "ETCDUTL_"))
+    }
+    return {**filtered, "ETCDCTL_API": "3"}  # etcdctl 3.3 and earlier default to the v2 API.
+
+
+def restore_tool(server: EtcdVersion | None) -> Literal["etcdctl", "etcdutl"]:
+    """Return the program that restores snapshots for an etcd version. If `server` is None, assume the latest."""
+    return "etcdutl" if server is None or server.has_etcdutl else "etcdctl"
+
+
+def get_programs(server: EtcdVersion | None) -> str:
+    """Return instructions for installing the etcd binaries that match a server version."""
+    release = f"etcd {server.major}.{server.minor}" if server is not None else "etcd"
+    return (
+        f"Download the latest {release} release from https://github.com/etcd-io/etcd/releases and unpack it. Then "
+        "add its directory to PATH, or to tools.directories in etcd-dr.yaml."
+    )
+
+
+def restore_by_hand(server: EtcdVersion | None, *, bump_revision: int) -> tuple[str, tuple[str, ...]]:
+    """Return the program for a manual restore, and the flags that bump the revision.
+
+    Without a bump, Kubernetes watchers and caches miss changes after the restore. The flags are empty if the version
+    does not support them. If `server` is None, the latest version is assumed.
+    """
+    program = "ETCDCTL_API=3 etcdctl" if restore_tool(server) == "etcdctl" else "etcdutl"
+    if server is not None and not server.can_bump:
+        return program, ()
+    return program, ("--bump-revision", str(bump_revision), "--mark-compacted")

@@ -1,0 +1,38 @@
+"""Parsing and comparison of member URLs."""
+
+from __future__ import annotations
+
+import contextlib
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+_CLIENT_PORT = 2379
+Place = tuple[str, int | None]
+
+
+def same_place(left: str, right: str) -> bool:
+    """Return whether two URLs have the same host and port, ignoring the scheme."""
+    return place_of(left) == place_of(right)
+
+
+def place_of(url: str) -> Place:
+    """Return the normalized host and port of a URL. The port is None if it is missing or invalid.
+
+    A Talos URL (`talos://HOST:50000`) represents the node's etcd member, so it maps to the etcd client port.
+    """
+    parts = urlsplit(url)
+    host = (parts.hostname or "").removesuffix(".")
+    if ":" in host:  # Normalize IPv6 addresses, which have several spellings.
+        with contextlib.suppress(ValueError):
+            host = str(ip_address(host))
+    if parts.scheme == "talos":
+        return host, _CLIENT_PORT
+    try:
+        return host, parts.port
+    except ValueError:
+        return host, None
+
+
+def is_loopback(url: str) -> bool:
+    host = place_of(url)[0]
+    return host in ("localhost", "::1") or host.startswith("127.")

@@ -1,0 +1,202 @@
+"""Summarize the writes that a point-in-time restore discards, by resource type and namespace."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from datetime import datetime
+from enum import Enum
+from typing import TYPE_CHECKING
+
+from pydantic import AwareDatetime, Field
+
+from etcd_dr.domain.object_keys import ANY_PREFIX
+from etcd_dr.domain.protobuf import varint
+from etcd_dr.domain.recovery.losses import KeptRecord
+from etcd_dr.domain.text import count
+
+if TYPE_CHECKING:
+    from etcd_dr.domain.changes.payload import Change
+
+
+_SUMMED_UP = ("events", "leases")
+_MOST_NAMES = 3
+_MOST_ROWS = 50
+_OTHER_KEYS = "other keys"
+
+
+class GivenUpKind(KeptRecord):
+    """The discarded changes for one resource type in one namespace.
+
+    Each `*_names` field lists only the most recently changed objects.
+    """
+
+    kind: str = Field(description="the resource type as used by `kubectl get`, such as `deployments.apps`")
+    namespace: str = Field(description="empty for cluster-scoped objects")
+    gone_again: int = Field(default=0, description="the number of objects created after the restore point")
+    gone_again_names: tuple[str, ...] = ()
+    as_before: int = Field(default=0, description="the number of objects modified after the restore point")
+    as_before_names: tuple[str, ...] = ()
+    comes_back: int = Field(default=0, description="the number of objects deleted after the restore point")
+    comes_back_names: tuple[str, ...] = ()
+
+    @property
+    def total(self) -> int:
+        return self.gone_again + self.as_before + self.comes_back
+
+
+class GivenUp(KeptRecord):
+    """A summary of the known writes that a point-in-time restore discards.
+
+    `kinds` is sorted by the number of affected objects, in descending order.
+    """
+
+    since: AwareDatetime
+    until: AwareDatetime = Field(description="writes after this time are not listed")
+    revisions: int
+    kinds: tuple[GivenUpKind, ...] = ()
+    more_kinds: int = Field(default=0, description="the number of omitted rows")
+    summed_up: int = Field(default=0, description="the number of changes to Events and Leases")
+    notes: tuple[str, ...] = Field(default=(), description="notes on changes that could not be listed")
+
+    @property
+    def lines(self) -> Iterator[str]:
+        """The summary as lines of text, with one line per resource type and namespace."""
+        for row in self.kinds:
+            scope = f" in {row.namespace}" if row.namespace else ""
+            yield f"{row.kind}{scope}: {', '.join(_effects(row))}"
+        if self.more_kinds:
+            yield f"and {count(self.more_kinds, 'more resource type')} (-o json lists up to {_MOST_ROWS})"
+        if self.summed_up:
+            yield f"{count(self.summed_up, 'change')} to Events and Leases"
+        if not (self.kinds or self.summed_up or self.notes):
+            yield "no known changes"
+        yield from self.notes
+
+
+def _effects(row: GivenUpKind) -> Iterator[str]:
+    for object_count, outcome, names in (
+        (row.comes_back, "will be recreated", row.comes_back_names),
+        (row.gone_again, "will be deleted", row.gone_again_names),
+        (row.as_before, "will be reverted", row.as_before_names),
+    ):
+        if object_count:
+            more = ", ..." if object_count > len(names) else ""
+            yield f"{object_count} {outcome} ({', '.join(names)}{more})"
+
+
+class _Fate(Enum):
+    GONE_AGAIN = "gone_again"
+    AS_BEFORE = "as_before"
+    COMES_BACK = "comes_back"
+
+
+@dataclass(slots=True)
+class _Key:
+    """Whether a key existed at the restore point and whether it exists after its last change, at `revision`."""
+
+    was_there: bool
+    is_there: bool = False
+    revision: int = 0
+
+    @property
+    def fate(self) -> _Fate | None:
+        if not self.was_there:
+            return _Fate.GONE_AGAIN if self.is_there else None
+        return _Fate.AS_BEFORE if self.is_there else _Fate.COMES_BACK
+
+
+class LaterChanges:
+    """Collects the changes after a restore point to summarize what a restore would discard.
+
+    Changes must be added in revision order. Duplicates and changes up to the restore point are ignored.
+
+    Each key is counted once, according to whether the restore deletes, reverts or recreates it. Keys that were both
+    created and deleted after the restore point are omitted. Changes to Events and Leases are only totaled, because they
+    are numerous and rarely matter.
+    """
+
+    def __init__(self, revision: int) -> None:
+        self.revision = revision
+        self._first = revision
+        self._keys: dict[bytes, _Key] = {}
+        self._summed_up = 0
+
+    def take(self, changes: Iterable[Change]) -> None:
+        """Add the changes of one log segment. A revision must not be split across calls."""
+        previous_revision = self.revision
+        for change in changes:
+            if change.revision > previous_revision:
+                self._take(change)
+                self.revision = change.revision
+
+    def _take(self, change: Change) -> None:
+        key, create_revision = _key_of(change)
+        if b"/events/" in key or b"/leases/" in key or b"/masterleases/" in key:
+            location = ANY_PREFIX.place_of(key)
+            if location is None or location.own_resource in _SUMMED_UP:
+                self._summed_up += 1
+                return
+        state = self._keys.get(key)
+        if state is None:
+            state = self._keys[key] = _Key(was_there=change.is_deletion or create_revision <= self._first)
+        state.is_there = not change.is_deletion
+        state.revision = change.revision
+
+    def given_up(self, *, since: datetime, until: datetime, notes: Iterable[str] = ()) -> GivenUp:
+        rows: dict[tuple[str, str], dict[_Fate, list[str]]] = {}
+        for key, state in sorted(self._keys.items(), key=lambda row: -row[1].revision):
+            if (effect := state.fate) is not None:
+                kind, namespace, name = _named(key)
+                rows.setdefault((kind, namespace), {}).setdefault(effect, []).append(name)
+        kinds = sorted(
+            (_row(*group, names_by_effect) for group, names_by_effect in rows.items()),
+            key=lambda row: (-row.total, row.kind),
+        )
+        return GivenUp(
+            since=since,
+            until=max(since, until),
+            revisions=self.revision - self._first,
+            kinds=tuple(kinds[:_MOST_ROWS]),
+            more_kinds=max(0, len(kinds) - _MOST_ROWS),
+            summed_up=self._summed_up,
+            notes=tuple(notes),
+        )
+
+
+def _key_of(change: Change) -> tuple[bytes, int]:
+    """Return a change's key and create revision (fields 1 and 2 of mvccpb.KeyValue).
+
+    The revision is 0 for a deletion.
+    """
+    size, start = varint(change.record, 1)
+    end = start + size
+    has_create_revision = not change.is_deletion and change.record[end : end + 1] == b"\x10"
+    create_revision = varint(change.record, end + 1)[0] if has_create_revision else 0
+    return change.record[start:end], create_revision
+
+
+def _named(key: bytes) -> tuple[str, str, str]:
+    """Split an etcd key into its resource type, namespace and name."""
+    location = ANY_PREFIX.place_of(key)
+    if location is None:
+        return _OTHER_KEYS, "", key.decode(errors="replace")
+    kind = f"{location.resource}.{location.group}" if location.group else location.resource
+    namespace, name = location.rest if len(location.rest) == 2 else ("", "/".join(location.rest))
+    return kind, namespace, name
+
+
+def _row(kind: str, namespace: str, names_by_effect: dict[_Fate, list[str]]) -> GivenUpKind:
+    deleted = names_by_effect.get(_Fate.GONE_AGAIN, [])
+    reverted = names_by_effect.get(_Fate.AS_BEFORE, [])
+    recreated = names_by_effect.get(_Fate.COMES_BACK, [])
+    return GivenUpKind(
+        kind=kind,
+        namespace=namespace,
+        gone_again=len(deleted),
+        gone_again_names=tuple(deleted[:_MOST_NAMES]),
+        as_before=len(reverted),
+        as_before_names=tuple(reverted[:_MOST_NAMES]),
+        comes_back=len(recreated),
+        comes_back_names=tuple(recreated[:_MOST_NAMES]),
+    )

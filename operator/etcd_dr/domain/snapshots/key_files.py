@@ -1,0 +1,139 @@
+"""Checks that the API server's key files (EncryptionConfigurations) can decrypt a snapshot.
+
+An overwritten key file goes unnoticed until the API server restarts and can no longer read Secrets. Each node's file is
+therefore tested on values from the snapshot. Values encrypted with a KMS are not tested.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, companion_name, parse_name
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
+from etcd_dr.hints import ShellCommand, hint
+
+PROVIDERS = ("aescbc", "aesgcm", "secretbox")
+"""The encryption providers whose keys are stored in the EncryptionConfiguration file."""
+SEALED = tuple(f"k8s:enc:{provider}:v1:".encode() for provider in PROVIDERS)
+"""The prefixes of etcd values that were encrypted with a key from the EncryptionConfiguration file."""
+_USUAL_NAME = re.compile(r"/enc(ryption)?([-_]provider)?([-_]config(uration)?)?\.(ya?ml|json)$")
+_FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]+)")
+
+
+def is_key_file(file: CompanionFile) -> bool:
+    """Return whether the file is an EncryptionConfiguration. A typical name also counts, in case it was overwritten."""
+    return b"EncryptionConfig" in file.body[:4096] or has_usual_name(file.name)
+
+
+def has_usual_name(path: str) -> bool:
+    """Return whether the path has a file name that is commonly used for an EncryptionConfiguration."""
+    return _USUAL_NAME.search(path) is not None
+
+
+def names_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
+    """Return the names of the key files that the API server manifests among `files` refer to."""
+    names = set()
+    for file in files:
+        for path in _FLAG.findall(file.body):
+            try:
+                names.add(companion_name(parse_name(file.name)[0], path.decode()))
+            except ValueError:
+                continue
+    return frozenset(names)
+
+
+@dataclass(frozen=True, slots=True)
+class ClosedSecrets:
+    """Key files that cannot decrypt all encrypted objects. `is_everywhere` means that no other file can either."""
+
+    files: tuple[str, ...]
+    is_everywhere: bool
+    summary: str
+    next_step: str
+
+
+def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> ClosedSecrets | None:
+    """Return the problem with a snapshot's key files, or None if the decryption tests found no problem.
+
+    `others` are the manifests to search for a working file, newest first. The hint must never lead to a restart of an
+    API server, whose memory may hold the only copy of the key.
+    """
+    failing = _wrong(trials)
+    if not failing:
+        return None
+    first = failing[0]
+    working_file = next((trial.name for trial in trials if trial.opens_all), None)
+    unreadable = "the remaining objects" if first.opened else "these objects"
+    more = f". The same problem affects {', '.join(_said(trial.name) for trial in failing[1:])}" if failing[1:] else ""
+    return ClosedSecrets(
+        files=tuple(trial.name for trial in failing),
+        is_everywhere=working_file is None,
+        summary=f"{_said(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, such as "
+        f"Secrets ({first.problem}). An API server started with this file cannot read {unreadable}{more}",
+        next_step=hint(
+            "Do not restart kube-apiserver until the file contains the missing key. A running API server may still "
+            "have the key in memory.",
+            _way_to_the_key(working_file, others),
+            "After you have fixed the file, take a snapshot to test it:",
+            ShellCommand("etcd-dr snapshot save"),
+        ),
+    )
+
+
+def _said(name: str) -> str:
+    """Format a companion file name for display. The name comes from the store and may be malformed."""
+    origin, _, path = name.partition("/")
+    return f"/{path}" if origin == LOCAL else f"/{path} on {origin}"
+
+
+def closed_in(catalogue: Catalogue) -> ClosedSecrets | None:
+    """Return the key file problem of the snapshot that a recovery would use, if it has one."""
+    newest = catalogue.newest_proven
+    if newest is None:
+        return None
+    others = (snapshot.manifest for snapshot in reversed(catalogue.snapshots) if snapshot.is_proven)
+    return closed_secrets(newest.manifest.key_files, others=others)
+
+
+def _wrong(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
+    """Return the best key file of each node, if that file fails to decrypt some objects.
+
+    Files that an API server uses take precedence, because unused copies do not have to work.
+    """
+    by_origin: dict[str, list[KeyFileTrial]] = {}
+    for trial in trials:
+        by_origin.setdefault(trial.name.partition("/")[0], []).append(trial)
+
+    failing = []
+    for node_trials in by_origin.values():
+        in_use = [trial for trial in node_trials if trial.is_in_use]
+        best = max(in_use or node_trials, key=lambda trial: trial.opened)
+        if not best.opens_all:
+            failing.append(best)
+    return failing
+
+
+def _way_to_the_key(working_file: str | None, others: Iterable[Manifest]) -> str:
+    instructions = (
+        "Copy the keys from the working file into the affected file. If two keys have the same name, list the "
+        "copied key first. Do not remove any key."
+    )
+    if working_file is not None:
+        return f"{_said(working_file)} decrypts all sampled objects. {instructions}"
+    for other in others:
+        stored = {file.name for file in other.companions.files} if other.companions else set()
+        if any(trial.opens_all and trial.name in stored for trial in other.key_files):
+            return hint(
+                f"Snapshot {other.id} contains a working file that decrypted all objects sampled from that snapshot. "
+                f"{instructions} Pin the snapshot and fetch the working file:",
+                ShellCommand(f"etcd-dr snapshot pin {other.id}"),
+                ShellCommand(f"etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"),
+            )
+    return hint(
+        f"Find an earlier copy of the file. {instructions} Export the Secrets that are still readable, and keep "
+        "them in a safe place:",
+        ShellCommand("kubectl get secrets -A -o yaml > secrets.yaml"),
+    )

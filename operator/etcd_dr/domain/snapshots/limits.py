@@ -1,0 +1,55 @@
+"""Timeouts and other limits for taking and verifying a snapshot."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from typing import Literal
+
+_GIB = 1 << 30
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotLimits:
+    """The limits for taking one snapshot. Deadlines are in seconds.
+
+    The deadlines of long calls scale with the database size, because fixed timeouts break the backups of large clusters
+    (k3s #11122).
+    """
+
+    call_deadline: float = 5.0
+    """The timeout for a short call, such as a status request or a read."""
+    stall_deadline: float = 30.0
+    """The maximum time between two messages of a stream."""
+    total_deadline: float | None = None
+    """The timeout for the entire stream. The default is 5 minutes, plus 5 minutes per GiB."""
+    attempts: int = 3
+    """The maximum number of members to try."""
+    hash_live_members: bool = True
+    """Whether to compare the snapshot with the HashKV results of live members."""
+    hashed_by: Literal["member", "copy"] = "member"
+    """Whether a member computes its own hash, or etcd-dr computes it from a second snapshot of that member."""
+    hash_max_bytes: int = 4 * _GIB
+    """The database size above which only one follower is queried for its hash."""
+    witness_count: int = 2
+    """The number of members to query for their hash if the database does not exceed `hash_max_bytes`."""
+    max_applied_lag: int = 1000
+    """The maximum number of committed but unapplied Raft entries on a member that serves a snapshot."""
+    names_in_clear: bool = False
+    """Whether the manifest of an encrypted snapshot may list the largest namespaces and key prefixes."""
+
+    def by_copies(self, *, is_wanted: bool) -> SnapshotLimits:
+        """Return limits that hash at most one member, for platforms where each hash requires a database download."""
+        return replace(self, hash_live_members=self.hash_live_members and is_wanted, hashed_by="copy", witness_count=1)
+
+    def stream_deadline(self, database_bytes: int) -> float:
+        """Return the timeout in seconds for streaming a database of the given size."""
+        if self.total_deadline is not None:
+            return self.total_deadline
+        return 300.0 * (1 + math.ceil(database_bytes / _GIB))
+
+    def hash_deadline(self, database_bytes: int) -> float:
+        """Return the timeout in seconds for one HashKV call, which takes 1-4 s per GiB, or 13 s on a busy machine."""
+        if self.hashed_by == "copy":
+            return self.stream_deadline(database_bytes)
+        return 15.0 + 30.0 * database_bytes / _GIB

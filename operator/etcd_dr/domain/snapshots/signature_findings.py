@@ -1,0 +1,168 @@
+"""Findings about snapshots that have vanished or have a missing, invalid or untrusted signature."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.signatures import Standing
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.judgement import Judgement
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import count, for_count, moment
+from etcd_dr.hints import ShellCommand, hint
+
+
+def judge_signatures(catalogue: Catalogue) -> tuple[Judgement, ...]:
+    """Return the problems with snapshot signatures, most severe first. This requires configured trusted signers.
+
+    An unsigned snapshot from before signing was enabled is only informational. A later one indicates a misconfiguration
+    or an attack. It is never selected automatically, but the user must know that it exists.
+
+    Hints suggest bulk signing only for snapshots that predate signing, and deletion only if no data remains.
+    """
+    evaluations = [*_vanished(catalogue), *_refused(catalogue), *_unsigned(catalogue)]
+    return tuple(sorted(evaluations, key=lambda evaluation: -evaluation.severity.rank))
+
+
+def _signing_began_at(catalogue: Catalogue) -> datetime | None:
+    """Return the time of the first snapshot that was signed when it was taken, or None if there is none."""
+    signed = (
+        snapshot.taken_at
+        for snapshot in catalogue.snapshots
+        if snapshot.vouching.standing is Standing.SIGNED and not snapshot.vouching.is_later
+    )
+    return min(signed, default=None)
+
+
+def count_unsigned(catalogue: Catalogue) -> dict[str, int]:
+    """Count the snapshots without a trusted signature, by reason."""
+    counts = {
+        evaluation.code.removeprefix("signature."): len(evaluation.snapshot_ids)
+        for evaluation in judge_signatures(catalogue)
+    }
+    counted = {reason: counts.get(reason, 0) for reason in ("missing", "untrusted", "broken")}
+    return {**counted, "older": len(catalogue.unsigned) - sum(counted.values())}
+
+
+def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
+    unsigned = [
+        snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.UNSIGNED
+    ]
+    if not unsigned or catalogue.newest is None:
+        return
+    enabled_at = _signing_began_at(catalogue)
+    when = f"after signing was enabled on {moment(enabled_at)}" if enabled_at else "after the last signed snapshot"
+    cutoff = enabled_at or catalogue.newest.taken_at
+    new = [snapshot for snapshot in unsigned if snapshot.taken_at >= cutoff]
+    old = [snapshot for snapshot in unsigned if snapshot.taken_at < cutoff]
+    if new:
+        yield Judgement(
+            Severity.WARNING,
+            f"{count(len(new), 'unsigned snapshot')} {for_count(len(new), 'was', 'were')} stored {when}. Either one "
+            "of your machines has no signing key, or someone else is writing to the store",
+            hint(
+                f"Check where the {for_count(len(new), 'snapshot', 'snapshots')} came from:",
+                ShellCommand(f"etcd-dr snapshot show {new[0].id}"),
+                "If one of your machines took the snapshots, set trust.signing_key on that machine. Then sign each "
+                "of those snapshots by ID:",
+                ShellCommand(f"etcd-dr snapshot sign {new[0].id}"),
+            ),
+            code="signature.missing",
+            snapshot_ids=_ids(new),
+        )
+    if old:
+        yield Judgement(
+            Severity.INFO,
+            f"{count(len(old), 'snapshot')} {for_count(len(old), 'was', 'were')} taken before signing was enabled "
+            "and will not be selected automatically for a restore",
+            hint(
+                "If the snapshots are yours, sign them on a machine that has the signing key:",
+                ShellCommand("etcd-dr snapshot sign --all"),
+            ),
+            code="signature.older",
+            snapshot_ids=_ids(old),
+        )
+
+
+def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
+    broken = [snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.BROKEN]
+    untrusted = [
+        snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.UNTRUSTED
+    ]
+    if broken:
+        yield Judgement(
+            Severity.CRITICAL,
+            for_count(
+                len(broken),
+                f"snapshot {broken[0].id} has an invalid signature. It was modified or copied from another location",
+                f"{len(broken)} snapshots have invalid signatures. They were modified or copied from another location",
+            ),
+            hint(
+                f"Do not use {for_count(len(broken), 'this snapshot', 'these snapshots')} until you know who wrote "
+                "to the store. Show the details:",
+                ShellCommand(f"etcd-dr snapshot show {broken[0].id}"),
+            ),
+            code="signature.broken",
+            snapshot_ids=_ids(broken),
+        )
+    if untrusted:
+        signers = ", ".join(dict.fromkeys(snapshot.vouching.signer for snapshot in untrusted))
+        yield Judgement(
+            Severity.WARNING,
+            f"{_named(untrusted)} {for_count(len(untrusted), 'is', 'are')} signed by an untrusted signer: {signers}",
+            hint(
+                "If the key is yours, add its public key to trust.signers. After a key rotation, list both the old "
+                "and the new key.",
+                "Otherwise, find out who has write access to the store. List the snapshots and their signers:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
+            code="signature.untrusted",
+            snapshot_ids=_ids(untrusted),
+        )
+
+
+def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
+    """Report snapshots that were deleted or whose manifest was replaced.
+
+    Invalid signatures are reported separately. If only the manifest was replaced, the data may be intact, so the hint
+    must not suggest a deletion.
+    """
+    broken_ids = {str(snapshot.id) for snapshot in catalogue.unsigned if snapshot.vouching.standing is Standing.BROKEN}
+    vanished = [entry for entry in catalogue.vanished if entry.snapshot_id not in broken_ids]
+    lost = [entry for entry in vanished if entry.snapshot_id in catalogue.lost_ids]
+    if not vanished:
+        return
+    last = (lost or vanished)[-1]
+    others = f" (and {len(vanished) - 1} more)" if len(vanished) > 1 else ""
+    if lost:
+        summary = (
+            f"snapshot {last.snapshot_id}{others} is missing from the store, but is still referenced by "
+            f"{last.named_by}. No signed deletion record was found"
+        )
+        next_step = hint(
+            "After you have found the cause, acknowledge the removal:",
+            ShellCommand(f"etcd-dr snapshot delete {last.snapshot_id}"),
+        )
+    else:
+        summary = (
+            f"the manifest of snapshot {last.snapshot_id}{others} was replaced and no longer matches the manifest "
+            f"referenced by {last.named_by}"
+        )
+        next_step = "The snapshot data may be intact. Restore the original version of manifest.json."
+    yield Judgement(
+        Severity.CRITICAL,
+        summary,
+        hint("Check the older object versions in the bucket. See `etcd-dr docs runbooks/signatures`.", next_step),
+        code="snapshot.vanished",
+        snapshot_ids=tuple(entry.snapshot_id for entry in reversed(vanished)),
+    )
+
+
+def _named(snapshots: Sequence[Snapshot]) -> str:
+    return f"snapshot {snapshots[0].id}" if len(snapshots) == 1 else f"{len(snapshots)} snapshots"
+
+
+def _ids(snapshots: Sequence[Snapshot]) -> tuple[str, ...]:
+    return tuple(str(snapshot.id) for snapshot in snapshots)

@@ -1,0 +1,78 @@
+"""The records that coordinate scheduled snapshots between replicas.
+
+A claim is advisory and only avoids duplicate work. Each replica measures its lifetime on its own monotonic clock, from
+when it first saw the claim. A decision is written with put-if-absent, so each slot has only one. It contains the
+complete manifest, so any replica can finish an interrupted commit.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import Literal
+
+from pydantic import AwareDatetime, NonNegativeFloat
+
+from etcd_dr.domain.records import StoredRecord, invalid_record
+from etcd_dr.domain.snapshots.manifest import Manifest
+
+MAX_CLAIM_BYTES = 64 << 10
+MAX_DECISION_BYTES = 2 << 20  # A decision contains a complete manifest.
+_CLAIM_NAME = re.compile(r"(\d{6})\.json", re.ASCII)
+
+
+class SlotClaim(StoredRecord):
+    """A replica writes a claim to indicate that it is taking a scheduled snapshot. The `fencing` field contains the
+    term number of the replica's lease, or None if no lease was used. The `token` field uniquely identifies the
+    claim."""
+
+    version: Literal[1] = 1
+    cluster: str
+    slot: AwareDatetime
+    """The scheduled time, without jitter."""
+    holder: str
+    fencing: int | None = None
+    life_seconds: NonNegativeFloat
+    """After another replica has observed the claim for this long, it takes over the slot."""
+    claimed_at: AwareDatetime
+    token: str
+
+    def gives_way_to(self, *, holder: str, fencing: int | None, watched_seconds: float) -> bool:
+        """Return whether `holder` may take over the slot after observing this claim for `observed_seconds`.
+
+        A replica with a later lease term does not have to wait, because the claim's author has lost the lease.
+        """
+        if self.holder == holder or watched_seconds >= self.life_seconds:
+            return True
+        return fencing is not None and self.fencing is not None and fencing > self.fencing
+
+
+class SlotDecision(StoredRecord):
+    """Records which snapshot was chosen for a slot (a scheduled snapshot time). The record contains all the information
+    needed to commit that snapshot."""
+
+    version: Literal[1] = 1
+    cluster: str
+    slot: AwareDatetime
+    holder: str
+    fencing: int | None = None
+    decided_at: AwareDatetime
+    manifest: Manifest
+    """The manifest that has been committed or is about to be committed."""
+
+
+def claim_name(number: int) -> str:
+    """Return the object name of a claim, relative to its slot. Numbers start at 1."""
+    return f"{number:06d}.json"
+
+
+def claim_number(name: str) -> int | None:
+    """Return the number in a claim's object name, or None if the object is not a claim."""
+    match = _CLAIM_NAME.fullmatch(name)
+    return int(match[1]) if match else None
+
+
+def check_decision(decision: SlotDecision, *, subject: str, cluster: str, slot: datetime) -> None:
+    """Raise ManifestInvalid if the decision belongs to a different cluster or slot."""
+    if (decision.cluster, decision.manifest.cluster, decision.slot) != (cluster, cluster, slot):
+        raise invalid_record(subject, ValueError("the record's cluster or scheduled time does not match its path"))

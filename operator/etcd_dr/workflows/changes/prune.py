@@ -1,0 +1,106 @@
+"""Delete expired and redundant change log segments."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain
+
+from etcd_dr.domain.changes.change_log import Segment
+from etcd_dr.domain.changes.retention import SegmentRemoval, covered_segments
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.errors import ObjectLocked, StoreError, StoreUnreachable
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import UNUSABLE, read_stored_segment
+
+
+@dataclass(frozen=True, slots=True)
+class PrunedChanges:
+    """The result of pruning the change log. `failure` is the first store error not caused by an object lock."""
+
+    removed: tuple[SegmentRemoval, ...] = ()
+    failure: StoreError | None = None
+
+    @property
+    def freed_bytes(self) -> int:
+        return sum(removal.size_bytes for removal in self.removed)
+
+
+def doubtful_names(catalogue: Catalogue) -> Collection[str]:
+    """Return the names of unreadable, uncommitted, hidden and unsigned snapshots. The change log may depend on them."""
+    unreadable = {entry.name for entry in catalogue.unreadable} | {entry.name for entry in catalogue.uncommitted}
+    hidden = {snapshot.snapshot_id for snapshot in catalogue.hidden}
+    return unreadable | hidden | {snapshot.summary.id for snapshot in catalogue.unsigned}
+
+
+def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:
+    """Delete the `planned` segments, and any other `listed` segments that a merged segment makes redundant.
+
+    Call this after retention has deleted snapshots. `domain/changes/retention.py` computes the plan from one listing,
+    and measures age by snapshot times instead of the local clock.
+
+    Segments are deleted oldest first. If a segment is locked, the newer segments of its recording are also locked and
+    are left for the next run. Any other rejected deletion stops the pruning and is reported in the result.
+
+    Raises StoreError if the store cannot be reached or read, and Cancelled on cancellation.
+    """
+    planned_segments = {segment for removal in planned for segment in removal.segments}
+    removed = []
+    failure = None
+    # Iterate lazily. The generator detects locks by checking whether its previous removal took effect.
+    for removal in chain(
+        planned, _sound_copies(archive, [segment for segment in listed if segment not in planned_segments])
+    ):
+        deleted, failure = _remove(archive, removal)
+        if deleted:
+            removed.append(replace(removal, segments=deleted))
+            archive.emit(
+                "changes.pruned",
+                stretch=str(removal.stretch),
+                segments=len(deleted),
+                bytes=removed[-1].size_bytes,
+                reason=removal.reason,
+            )
+        if failure is not None:
+            break
+    return PrunedChanges(tuple(removed), failure)
+
+
+def _sound_copies(archive: Archive, listed: Sequence[Segment]) -> Iterator[SegmentRemoval]:
+    """Yield a removal for each set of segments that a merged segment covers.
+
+    The merged segment's signature and checksum are verified first, which needs no decryption key. If the first segment
+    of a removal still exists afterward, it is assumed to be locked, and the rest of that recording is skipped.
+    """
+    covered: dict[Segment, list[Segment]] = {}
+    for segment, merged in covered_segments(listed):
+        covered.setdefault(merged, []).append(segment)
+    locked: set[SnapshotId] = set()
+    for merged, segments in covered.items():
+        if merged.stretch in locked:
+            continue
+        try:
+            read_stored_segment(archive, merged)
+        except UNUSABLE:
+            continue
+        yield SegmentRemoval(merged.stretch, tuple(segments), "merged into a larger segment")
+        if archive.size_of(segments[0].key(archive.layout)) is not None:
+            locked.add(merged.stretch)
+
+
+def _remove(archive: Archive, removal: SegmentRemoval) -> tuple[tuple[Segment, ...], StoreError | None]:
+    """Delete segments in order until a deletion fails. Return the deleted segments and any error other than a lock."""
+    deleted: list[Segment] = []
+    for segment in removal.segments:
+        archive.context.raise_if_cancelled()
+        try:
+            archive.store.delete(segment.key(archive.layout))
+        except ObjectLocked:
+            break
+        except StoreUnreachable:
+            raise
+        except StoreError as error:
+            return tuple(deleted), error
+        deleted.append(segment)
+    return tuple(deleted), None
